@@ -32,6 +32,7 @@ use crate::core::Store;
 use crate::error::Failure;
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{Chunk, seconds};
+use crate::lease::readers::renew::BatchLease;
 use crate::lease::table::Held;
 
 pub(crate) const OP: &str = "renew";
@@ -61,23 +62,29 @@ impl Store {
         let chunks = shared.into_values().map(|held| self.renew_chunk(renewals, held, give_up));
         let singles =
             single.into_iter().map(|at| async move { (at, self.renew_one(&renewals[at], give_up).await) });
-        let groups: Vec<_> =
-            readers.into_values().map(|same| self.renew_readers(renewals, same, give_up)).collect();
+        let leases: BTreeMap<u64, BatchLease> =
+            readers.keys().map(|key| (key.1, BatchLease::new())).collect();
+        let (anchor, mut groups) = (self.link.now(), Vec::new());
+        for ((_, ttl_s), same) in readers {
+            groups.push(self.renew_readers(renewals, same, &leases[&ttl_s], anchor, give_up));
+        }
         let (chunks, groups, singles) = join3(join_all(chunks), join_all(groups), join_all(singles)).await;
         in_order(SCHEME, renewals, chunks.into_iter().chain(groups).flatten().chain(singles).collect())
     }
 
-    /// The renewals of readers with the `same` name and TTL.
+    /// The renewals of readers with the `same` name and TTL. The batch's `lease` is created after `anchor`.
     async fn renew_readers(
         self: &Arc<Self>,
         renewals: &[Renewal],
         same: Vec<usize>,
+        lease: &BatchLease,
+        anchor: BootTime,
         give_up: BootTime,
     ) -> Vec<(usize, Answer)> {
         let Some(first) = same.first().map(|at| &renewals[*at]) else { return Vec::new() };
-        let (anchor, ttl_s) = (self.link.now(), seconds(first.store_ttl));
+        let ttl_s = seconds(first.store_ttl);
         let owners: Vec<_> = same.iter().map(|at| renewals[*at].claim.owner).collect();
-        let kept = &self.readers(OP, &first.claim.name, give_up).prolong(&owners, ttl_s).await;
+        let kept = &self.readers(OP, &first.claim.name, give_up).prolong_with(&owners, ttl_s, lease).await;
         let answers = same.into_iter().map(|at| async move {
             let answer = match kept {
                 Ok(kept) if kept.contains_key(&renewals[at].claim.owner) => {

@@ -42,6 +42,25 @@ async fn a_lone_reader_costs_two_requests_and_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn a_batch_renews_the_readers_of_many_names_on_one_etcd_lease_per_ttl() {
+    let fixture = Fixture::with(EtcdOptions::new(), |config| config.op_timeout = TTL).await;
+    let (backend, mut renewals) = (&fixture.backend, Vec::new());
+    for (text, ttl) in [("a", TTL), ("b", LONG), ("c", TTL), ("n", LONG)] {
+        let mut asked = reader(ttl);
+        asked.name = name(text);
+        renewals.push(Renewal::new(granted(backend, &asked).await.claim(), ttl, now()));
+    }
+    let before = fixture.leases();
+    let answers = backend.renew(&renewals).await;
+    assert_eq!(fixture.leases().iter().filter(|lease| !before.contains(lease)).count(), 2);
+    for (renewal, answer) in renewals.iter().zip(answers) {
+        let end = anchor(&answer.expect("an answer")) + renewal.store_ttl;
+        let left = backend.inspect(&renewal.claim.name).await.expect("an answer").free_in.expect("taken");
+        assert!(now() + left >= end && left <= renewal.store_ttl, "{left:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_record_follows_the_longest_reader() {
     let fixture = Fixture::new().await;
     let (a, b) = (&fixture.backend, &fixture.rival().await);

@@ -6,5 +6,5 @@ mod cover;
 mod enter;
 pub(crate) mod key;
 mod leave;
-mod renew;
+pub(crate) mod renew;
 mod show;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use etcd_client::{Compare, CompareOp, Txn, TxnOp};
 use futures_util::future::try_join_all;
 use leasehold_core::{BackendError, Claim, LostCause, OwnerId, Token};
+use tokio::sync::OnceCell;
 
 use crate::SCHEME;
 use crate::core::TRIES_MAX;
@@ -21,9 +22,22 @@ const MOVES_AT_ONCE: usize = 8;
 /// The owners that go on reading, with their token.
 type Kept = HashMap<OwnerId, Token>;
 
+/// The etcd lease that a batch's renewals of one TTL share, and a revision that was read before its creation.
+pub(crate) type BatchLease = OnceCell<Result<(i64, i64), BackendError>>;
+
 impl Readers<'_> {
     /// Restarts the TTL of those `owners` that read the name, from the start of this call.
     pub(crate) async fn prolong(&self, owners: &[OwnerId], ttl_s: u64) -> Result<Kept, BackendError> {
+        self.prolong_with(owners, ttl_s, &BatchLease::new()).await
+    }
+
+    /// As [`Readers::prolong`], from the start of the `batch`.
+    pub(crate) async fn prolong_with(
+        &self,
+        owners: &[OwnerId],
+        ttl_s: u64,
+        batch: &BatchLease,
+    ) -> Result<Kept, BackendError> {
         let is_own = |reader: &&Reader| owners.contains(&reader.record.owner);
         let unknown = BackendError::with_unknown_effect;
         let mut sight = self.look().await?;
@@ -32,12 +46,18 @@ impl Readers<'_> {
             if own.is_empty() {
                 return Ok(Kept::new());
             }
-            let lease = self.new_lease(ttl_s).await.map_err(unknown)?;
+            let revision = sight.revision;
+            let create = || async move { self.new_lease(ttl_s).await.map(|lease| (lease, revision)) };
+            let (mut lease, mut since) = batch.get_or_init(create).await.clone().map_err(unknown)?;
+            // A key that was written later may be on a younger etcd lease.
+            if own.iter().any(|reader| reader.modified > since) {
+                (lease, since) = create().await.map_err(unknown)?;
+            }
             let moved = |Reader { key, record, modified, .. }: &Reader| {
                 // A late copy must not undo a later renewal.
                 let mut compares = vec![Compare::mod_revision(key.as_str(), CompareOp::Equal, *modified)];
                 compares.extend(is_key_of(key, &record.owner));
-                let record = ReaderRecord { ttl_s, since: sight.revision.unsigned_abs(), ..record.clone() };
+                let record = ReaderRecord { ttl_s, since: since.unsigned_abs(), ..record.clone() };
                 TxnOp::txn(Txn::new().when(compares).and_then([put(key, record.to_text(), lease)]))
             };
             let (moves, mut sent) = (own.into_iter().map(moved).collect::<Vec<_>>(), Vec::new());
