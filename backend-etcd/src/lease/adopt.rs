@@ -156,10 +156,13 @@ impl Store {
             return Ok(None);
         }
         let found = self.read(op, &claim.name, give_up).await?;
+        let created = self.table.held(&claim.owner, &claim.name).map(|held| held.created);
         let is_mine = |found: &Found| {
             // A defect for the tests: any owner's record is good enough for a renewal.
             let is_anybodys = leasehold_core::mutant!(EtcdRenewIgnoresOwner) && op == "renew";
-            found.record.owner == Some(claim.owner) || is_anybodys
+            // After a forced release, a late copy of the acquire can create the key again, with another token.
+            let is_same_key = created.is_none_or(|created| created == found.created);
+            (found.record.owner == Some(claim.owner) && is_same_key) || is_anybodys
         };
         let mine = found.filter(is_mine);
         if mine.is_none() && self.table.held(&claim.owner, &claim.name).is_some() {

@@ -1,6 +1,8 @@
 //! A write is applied, its reply is late, and the client sends it again.
 
-use leasehold_core::{Effect, ForceRelease, LeaseAdmin, LeaseBackend, ReleaseRequest, Released, RenewAnswer};
+use leasehold_core::{
+    Effect, ForceRelease, LeaseAdmin, LeaseBackend, LostCause, Mode, ReleaseRequest, Released, RenewAnswer,
+};
 use leasehold_testkit::etcd::EtcdOptions;
 use leasehold_testkit::proxy::{Action, Proxy, Rule, When};
 
@@ -82,6 +84,42 @@ async fn a_repeated_acquire_whose_grant_ends_meanwhile_gets_a_new_one() {
     };
     let (second, ()) = tokio::join!(granted(&fixture.backend, &request), ending);
     assert!(second.token > first.token, "{first:?}, then {second:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_copy_of_an_acquire_undoes_no_forced_release() {
+    let fixture = Fixture::with(EtcdOptions::new(), |config| config.op_timeout = TTL).await;
+    let rival = fixture.rival().await;
+    // The name, the mode, whether it joins another reader, and whether only its owner is forced out.
+    for (text, mode, joins, is_single) in [
+        ("writer", Mode::Exclusive, false, false),
+        ("group", Mode::Shared, false, false),
+        ("first", Mode::Shared, false, true),
+        ("second", Mode::Shared, true, true),
+    ] {
+        let (mut asked, mut other) = (request(text, TTL), request(text, TTL));
+        (asked.mode, other.mode) = (mode, mode);
+        if joins {
+            granted(&rival, &other).await;
+            // Having met the group, the client looks first, so its first write is the join.
+            refusal(&fixture.backend, text, TTL).await;
+        }
+        let late = fixture.proxy.once(When::request().containing(asked.owner.to_hex()), Action::HoldLast);
+        let held = granted(&fixture.backend, &asked).await;
+        let mut force = ForceRelease::new(name(text), held.token, "ops", "stuck", now());
+        force.fingerprint = is_single.then(|| held.owner.fingerprint());
+        assert!(matches!(rival.force_release(&force).await, Ok(Released::Released)), "{text}");
+        assert_eq!(late.hits(), 1, "{text}: the first copy is still under way");
+        let before = fixture.server.proposals();
+        late.release();
+        until("the late copy", TTL, async || (fixture.server.proposals() > before).then_some(())).await;
+        let answer = renew(&fixture.backend, &held).await;
+        assert!(matches!(answer, RenewAnswer::Lost(LostCause::Revoked { .. })), "{text}: {answer:?}");
+        if mode == Mode::Shared {
+            // A new attempt is welcome, even of that owner.
+            granted(&fixture.backend, &asked).await;
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

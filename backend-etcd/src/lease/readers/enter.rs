@@ -100,8 +100,12 @@ impl Readers<'_> {
             Some(place) => Compare::create_revision(place.key.as_str(), CompareOp::Equal, place.created),
             None => is_absent(&store.keys.places(name)).with_range(store.keys.reader_places(name)),
         });
-        let joins = joins.as_ref().and_then(|(own, sight)| Some((own, sight.group()?, sight.revision)));
         let before = store.tokens.seen().max(known.revision.saturating_add(1));
+        // A late copy must not undo a forced release. If a note is only news to this client, the next round has a look.
+        let unseen = joins.as_ref().map_or(before, |(_, sight)| sight.revision.saturating_add(1));
+        let notes = [store.keys.note(name), store.keys.reader_note(&request.owner)];
+        compares.extend(notes.map(|note| Compare::mod_revision(note, CompareOp::Less, unseen)));
+        let joins = joins.as_ref().and_then(|(own, sight)| Some((own, sight.group()?, sight.revision)));
         let (now, acquired_ms) = (store.link.now(), store.link.context.clock().unix_micros() / 1_000);
         let (anchor, mut writes) = if let Some((own, group, since)) = joins {
             store.contended.met(name, now);
