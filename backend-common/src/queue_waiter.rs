@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BackendContext, BackendError, BootTime, Contention, Mode, QueueEntries, QueueEntry,
-    WaitQueue, Waiter, async_trait,
+    AcquireRequest, BackendContext, BackendError, BootTime, Contention, HolderInfo, Mode, QueueEntries,
+    QueueEntry, WaitQueue, Waiter, async_trait,
 };
 
 use crate::listen::Subscription;
@@ -47,7 +47,10 @@ impl Reservation {
         queue: Arc<dyn WaitQueue>,
         context: &BackendContext,
     ) {
-        let has_readers = seen.holder.as_ref().is_some_and(|holder| holder.is_shared);
+        // Native readers also join an emulated group, and ignore its gate.
+        let has_readers = seen.holder.as_ref().is_some_and(|holder| {
+            holder.is_shared || holder.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY)
+        });
         if !has_readers || request.mode != Mode::Exclusive || context.now() < self.refresh_at {
             return;
         }

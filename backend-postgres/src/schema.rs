@@ -69,6 +69,7 @@ pub(crate) async fn ensure(
     give_up: BootTime,
 ) -> Result<(), BackendError> {
     let found = usable(op, store, purpose, give_up).await?;
+    store.lacks_queue.store(!found.has_queue, Ordering::Relaxed);
     // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
     if found.has_queue && store.config.pooler == Pooler::None {
         store.statements.use_queue(&store.config.namespace, store.config.mode);

@@ -8,6 +8,7 @@
 //! the same while readers refuse it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use leasehold_backend_common::queue_waiter::{self, Place, Policy, Reservation};
 use leasehold_core::{AcquireRequest, BackendError, Contention, Mode, Waiter, async_trait};
@@ -66,8 +67,13 @@ impl Policy for Waiting {
     }
 
     async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation) {
-        let queue = Arc::new(Queue::new(&self.store));
-        reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
+        // Native readers show that the column has been added since.
+        let has_queue = !self.store.lacks_queue.load(Ordering::Relaxed)
+            || seen.holder.as_ref().is_some_and(|holder| holder.is_shared);
+        if has_queue {
+            let queue = Arc::new(Queue::new(&self.store));
+            reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
+        }
         let pause = self.polls.next_pause(&self.store, seen);
         self.store.context.sleep(pause).await;
     }

@@ -114,12 +114,16 @@ async fn concurrent_readers_keep_each_other_and_look_like_a_writer_to_earlier_re
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_make_way_for_a_writer_behind_a_pooler() {
     let fixture = Fixture::patient(Mode::Rows).await;
-    for pooler in [Pooler::Transaction, Pooler::Session] {
+    let mut group = request("n", TTL);
+    group.holder_info = HolderInfo::new("readers", [(HolderInfo::READERS_KEY, "emulated")]).expect("legal");
+    for (pooler, holder) in
+        [(Pooler::Transaction, reader()), (Pooler::Session, reader()), (Pooler::Transaction, group)]
+    {
         let mut config = config(fixture.server.addr());
         be_patient(&mut config, Mode::Rows);
         config.pooler = pooler;
         let pooled = PostgresBackend::connect(config, fixture.watchdog.context()).await.expect("connect");
-        let (held, writer) = (granted(&fixture.backend, &reader()).await, request("n", TTL));
+        let (held, writer) = (granted(&fixture.backend, &holder).await, request("n", TTL));
         let mut waiter = pooled.waiter(&writer).await.expect("a waiter");
         let seen = refusal(&pooled, "n", TTL).await;
         waiter.wait(&seen).await;
