@@ -102,6 +102,13 @@ fn permits_keep_their_order_beside_released_clients_and_changed_limits() {
 }
 
 #[test]
+fn emulated_permits_keep_their_order() {
+    for seed in [32_842, 34_969, 52_517, 63_340] {
+        passes(Scenario::Waiting, seed..seed + 1);
+    }
+}
+
+#[test]
 fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
     repeats(Scenario::Standby, 0..3);
     let counts = passes(Scenario::Standby, 0..40);

@@ -1,5 +1,6 @@
 //! Waiters under a changing limit, and waiters that lose their gate.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
@@ -32,6 +33,54 @@ async fn waiters_keep_their_order_through_a_pause() -> Result<(), Error> {
             waiter.await.unwrap()?.complete().await?;
         }
         assert_eq!(client.limit_of(&name("n")).await?, Some((3, false)));
+    }
+    Ok(())
+}
+
+/// The gate's queue does not show how many permits an entry needs.
+#[tokio::test(start_paused = true)]
+async fn a_new_limit_lets_no_queued_waiter_pass_a_larger_one() -> Result<(), Error> {
+    let store = TestStore::on_tokio_clock().exclusive_only();
+    let client = store.client();
+    client.set_limit(&name("n"), 0).await?;
+    let lock = client.lock("n").limit(4);
+    let mut first = pin!(lock.acquire());
+    tokio::select! {
+        granted = &mut first => panic!("{granted:?}"),
+        () = store.pass(S) => {}
+    }
+    let large = queued(&store, store.rival()?.lock("n").limit(4).permits(4)).await;
+    let small = queued(&store, store.rival()?.lock("n").limit(4)).await;
+    // The first waiter is not polled, so the others see the new limit before it.
+    client.set_limit(&name("n"), 4).await?;
+    store.pass(S * 3).await;
+    assert!(!small.is_finished());
+    first.await?.complete().await?;
+    for waiter in [large, small] {
+        waiter.await.unwrap()?.complete().await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_waiter_that_fits_again_queues_behind_the_others() -> Result<(), Error> {
+    let store = TestStore::on_tokio_clock().exclusive_only();
+    let client = store.client();
+    client.set_limit(&name("n"), 1).await?;
+    let held = store.rival()?.lock("n").limit(4).acquire().await?;
+    let lock = client.lock("n").limit(4);
+    let mut first = pin!(lock.acquire());
+    tokio::select! {
+        granted = &mut first => panic!("{granted:?}"),
+        () = store.pass(S) => {}
+    }
+    let oversized = queued(&store, store.rival()?.lock("n").limit(4).permits(2)).await;
+    // The first waiter is not polled, so the other sees the new limit before it.
+    client.set_limit(&name("n"), 4).await?;
+    store.pass(S * 3).await;
+    assert!(!oversized.is_finished());
+    for lease in [held, first.await?, oversized.await.unwrap()?] {
+        lease.complete().await?;
     }
     Ok(())
 }

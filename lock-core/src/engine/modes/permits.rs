@@ -42,7 +42,7 @@ fn bundle_of(client: &LeaseClient, grant: &Grant) -> Option<Arc<dyn LeaseBackend
 
 impl LeaseClient {
     /// The most permits that one waiter of the semaphore `name` needs; zero if nobody waits. A store that does not grant
-    /// permits shows only the first waiter. Public for the CLI.
+    /// permits shows only the first waiter. Public for the conformance suite, and because 0.1.3 has it.
     #[doc(hidden)]
     pub async fn permits_needed_first(&self, name: &LeaseName) -> Result<u32, BackendError> {
         let Some(queue) = Semaphore::named(name).map(|semaphore| semaphore.queue()) else { return Ok(0) };
@@ -127,6 +127,7 @@ struct State {
     read_at: Option<BootTime>,
     /// Whether it held the gate in its last attempt.
     was_first: bool,
+    /// The last refusal. It outlasts a change of the limit, which does not end the wait for the gate.
     refused: Option<Contention>,
     span: u32,
     /// The first waiter's subscription, and its span. An attempt reads through it, which arms it.
@@ -191,9 +192,11 @@ impl Emulated {
             let seen = (!is_first).then(|| self.client.backend().inspect(&request.name));
             futures_util::future::OptionFuture::from(seen).await.transpose()
         };
+        // Spare permits are for new callers. One that had to wait goes through the gate, unless nobody else waits.
+        let is_queued = self.place.has_waiter();
+        let waiting = refused.filter(|seen| !is_first && (is_queued || !seen.is_transient));
         // The gate wakes it, so it need not ask again after its subscription.
-        let waiting = refused.filter(|_| !is_first && self.place.has_waiter());
-        if let (Some(seen), true) = (&waiting, is_recent) {
+        if let (Some(seen), true) = (&waiting, is_queued && is_recent) {
             return Ok(Attempt::Held(Contention { is_transient: false, ..seen.clone() }));
         }
         let (is_current, queue) = try_join(reading, queue).await?;
@@ -202,7 +205,7 @@ impl Emulated {
         }
         let before: Vec<Mode> = queue.iter().flat_map(waiters).collect();
         let largest_ahead = before.first().map_or(0, |first| first.permits_needed());
-        if let Some(seen) = waiting {
+        if let Some(seen) = waiting.filter(|_| is_queued || !before.is_empty()) {
             return Ok(Attempt::Held(Contention { is_transient: false, largest_ahead, ..seen }));
         }
         if queue.is_some_and(|queue| queue.free_in.is_some_and(|left| left > FIRST_WAIT)) {
@@ -308,8 +311,10 @@ impl Adapter for Emulated {
         // After an unknown outcome.
         self.give_back(request).await?;
         let attempt = self.attempt(request, is_first).await?;
-        if let Attempt::Held(seen) = &attempt {
-            self.state.locked().refused = Some(seen.clone()).filter(|seen| !seen.is_outdated);
+        if let Attempt::Held(seen) = &attempt
+            && !seen.is_outdated
+        {
+            self.state.locked().refused = Some(seen.clone());
         }
         Ok(attempt)
     }
