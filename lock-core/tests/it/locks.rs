@@ -425,9 +425,9 @@ async fn a_higher_limit_reaches_every_waiter_within_two_seconds() -> Result<(), 
     Ok(())
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
-    for store in both_ways(TestStore::on_tokio_clock) {
+    for store in both_ways(manual) {
         let (one, five) = (store.rival()?.lock("n").limit(1), store.client().lock("n").limit(5));
         let held = store.client().lock("n").limit(1).acquire().await?;
         let mut waiting = std::pin::pin!(one.acquire());
@@ -437,7 +437,7 @@ async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
         }
         // The waiter is not polled, so every permit stays free.
         held.complete().await?;
-        let refused = five.try_acquire().await;
+        let refused = tokio::time::timeout(PATIENCE, five.try_acquire()).await.expect("no time has to pass");
         assert!(matches!(refused, Err(Error::LimitMismatch { requested: 5, in_use: 1, .. })), "{refused:?}");
         waiting.await?.complete().await?;
         five.try_run(async |_| ()).await?;
