@@ -509,8 +509,11 @@ impl Liveness<'_> {
             {
                 continue;
             }
-            // A released client counts one permit for each entry.
-            if self.bounds.grants_permits && waiter.is_native && waiter.permits > 1 && !later.is_native {
+            let is_outside = later.wait != NEVER || later.served < later.began + self.bounds.cleanup;
+            // A released client counts one permit for each entry, until it is in the queue itself.
+            let is_undercounted =
+                self.bounds.grants_permits && waiter.is_native && waiter.permits > 1 && !later.is_native;
+            if is_undercounted && is_outside {
                 continue;
             }
             Counts::add("checked: order of two permits");
@@ -521,15 +524,17 @@ impl Liveness<'_> {
             let serving =
                 self.bounds.handover + if is_raised { LIMIT_REFRESH } else { self.bounds.unannounced };
             let due = later.served.saturating_add(serving);
-            // A lower limit can take away what was kept for the waiter.
-            let is_lowered =
-                limits(self.history, waiter, later.began, due).windows(2).any(|it| it[0] > it[1]);
+            // A limit that is lowered after the grant can take away what was kept for the waiter.
+            let granted = later.began.max(until.saturating_sub(self.bounds.cleanup));
+            let is_lowered = limits(self.history, waiter, granted, due).windows(2).any(|it| it[0] > it[1]);
             // A store that grants permits also gives a spare one to a waiter. A gate does not.
             let is_admitted = later.is_native && self.bounds.grants_permits;
-            let is_outside = later.wait != NEVER || later.served < later.began + self.bounds.cleanup;
             let is_spare = (waiter.waited_until() < due || is_lowered) && (is_outside || is_admitted);
-            // After a lowered limit, a caller updates the limit's record between its grant and its work.
+            // After a lowered limit, a caller updates the limit's record between its grant and its work. It has its
+            // permits meanwhile, so both must fit.
+            let both_fit = |limit: &u32| waiter.permits + later.permits <= *limit;
             let is_tidying = limits(self.history, waiter, 0, until).windows(2).any(|it| it[0] > it[1])
+                && limits(self.history, later, later.began, until).iter().any(both_fit)
                 && waiter.served < later.served.saturating_add(self.bounds.cleanup);
             ensure!(
                 !self.passes(later, waiter) || is_spare || is_tidying,
