@@ -123,7 +123,7 @@ impl Call<'_> {
         // The cached epoch is too high if the store has lost its data.
         self.announce_epoch(token, meta.epoch).await?;
         let version = slot.version.filter(|_| is_sole && slot.data.revoked.is_none());
-        client.sightings.lock().confirm(&request.name, owner, token, version);
+        client.sightings.lock().confirm(&request.name, owner, token, version, client.context.now());
         if !request.is_joint {
             client.watch.hold(&slot.key, owner, request.store_ttl);
         }

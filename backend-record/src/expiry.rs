@@ -37,6 +37,7 @@ struct Sighting {
     other: Option<(Token, Duration)>,
     /// The grant that this client has checked against the floor and returned.
     confirmed: Option<(OwnerId, Token)>,
+    confirmed_at: BootTime,
     /// The version of that grant, until it is renewed, if a release would keep nothing else of the record.
     version: Option<String>,
     /// Whether the store has refused to replace this write.
@@ -220,6 +221,7 @@ impl Sightings {
             seen_at: now,
             other: None,
             confirmed: self.names.get(name).and_then(|seen| seen.confirmed),
+            confirmed_at: self.names.get(name).map_or(BootTime::ZERO, |seen| seen.confirmed_at),
             version: None,
             was_locked: false,
             readers: HashMap::new(),
@@ -252,9 +254,10 @@ impl Sightings {
         owner: OwnerId,
         token: Token,
         version: Option<String>,
+        now: BootTime,
     ) {
         if let Some(seen) = self.names.get_mut(name) {
-            (seen.confirmed, seen.version) = (Some((owner, token)), version);
+            (seen.confirmed, seen.confirmed_at, seen.version) = (Some((owner, token)), now, version);
         }
     }
 
@@ -278,6 +281,12 @@ impl Sightings {
 
     pub(crate) fn was_locked(&self, name: &LeaseName) -> bool {
         self.names.get(name).is_some_and(|seen| seen.was_locked)
+    }
+
+    /// Whether this client had returned a larger token before the read that found `token`.
+    pub(crate) fn is_outdated(&self, name: &LeaseName, token: Token, read: Timing) -> bool {
+        let earlier = self.names.get(name).filter(|seen| seen.confirmed_at < read.sent);
+        earlier.and_then(|seen| seen.confirmed).is_some_and(|(_, confirmed)| token < confirmed)
     }
 
     pub(crate) fn is_confirmed(&self, name: &LeaseName, owner: OwnerId, token: Token) -> bool {

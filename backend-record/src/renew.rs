@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::{Either, join_all, select};
 use futures_util::{StreamExt, stream};
 use leasehold_core::{
-    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, RenewAnswer, Renewal, Write,
+    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, Record, RenewAnswer, Renewal, Write,
 };
 use tokio::sync::oneshot;
 
@@ -243,7 +243,13 @@ impl Call<'_> {
         let owner = renewal.claim.owner;
         // A writer's own countdown starts at the reply to its read, so other clients may see the grant expire first.
         let countdown = seen.listed(owner).map_or(seen.slot.data.countdown(), Reader::countdown);
-        if seen.is_held_by(owner) && self.client.sightings.lock().is_over(countdown, seen.slot.timing) {
+        let has_ended = |record: &Record| {
+            let (sightings, read) = (self.client.sightings.lock(), seen.slot.timing);
+            // After `gc`, the delayed write of an earlier attempt can create the record again. A joint grant creates none.
+            sightings.is_over(countdown, read)
+                || (!renewal.is_joint && sightings.is_outdated(&renewal.claim.name, record.token, read))
+        };
+        if seen.is_held_by(owner) && seen.record.as_ref().is_some_and(has_ended) {
             return Ok((RenewAnswer::Lost(LostCause::ExpiredInStore), Write::Nothing));
         }
         let (found, clock_us) = (seen.record.clone(), seen.clock_us(self.client));

@@ -208,6 +208,31 @@ async fn nobody_adopts_the_token_of_a_create_that_arrived_after_a_collection() {
 }
 
 #[tokio::test]
+async fn the_delayed_create_of_an_earlier_attempt_undoes_no_forced_release() {
+    for mode in [Mode::Shared, Mode::Exclusive] {
+        let world = World::of(Memory::exact());
+        let (client, operator, mut request) = (world.client().await, world.client().await, world.request());
+        request.mode = mode;
+        world.store.contents.lock().lose_reply.insert("lease/job".to_owned());
+        client.acquire(&request).await.expect_err("no reply");
+        let delayed = world.store.contents.lock().records.remove("lease/job").expect("written");
+        world.clock.advance(SECOND);
+        let grant = granted(client.acquire(&request).await).expect("free");
+
+        world.clock.advance(SECOND);
+        let admin = operator.facets().admin.expect("offered");
+        let force = ForceRelease::new(name(), grant.token, "ops", "rack 7", world.clock.now());
+        admin.force_release(&force).await.expect("forced");
+        assert_eq!(admin.collect_garbage().await.expect("collected"), 1);
+        world.store.contents.lock().records.insert("lease/job".to_owned(), delayed);
+
+        let answer = world.try_renew(&client, &grant).await;
+        assert!(matches!(answer, RenewAnswer::Lost(_)), "{mode:?}: {answer:?}");
+        assert!(granted(operator.acquire(&world.shared(TTL)).await).is_none(), "its token was adopted");
+    }
+}
+
+#[tokio::test]
 async fn a_collection_of_other_names_keeps_no_reader_from_a_checked_token() {
     for is_renewed in [false, true] {
         let world = World::of(Memory::exact());
