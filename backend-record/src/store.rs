@@ -150,7 +150,8 @@ pub trait RecordStore: Send + 'static {
     /// call has its own timeout, and may be made on another connection. It must change no record, and bear being repeated.
     ///
     /// # Errors
-    /// Any failure. The client then does not connect, unless it was throttled briefly.
+    /// Any failure. The client then does not connect, unless it was throttled briefly. A call after the first that times out
+    /// is repeated up to four times, while the store answers reads.
     async fn handshake(&mut self) -> Result<bool, StoreError> {
         Ok(true)
     }

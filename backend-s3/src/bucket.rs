@@ -11,7 +11,7 @@ use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStore, PutMode, UpdateVersion};
 
-use crate::config::S3Config;
+use crate::config::{Credentials, S3Config};
 use crate::credentials::Signer;
 use crate::error::of_reply;
 use crate::key;
@@ -64,6 +64,10 @@ impl Bucket {
 
     pub(crate) fn prefix(&self) -> &str {
         &self.shared.config.prefix
+    }
+
+    pub(crate) fn has_role(&self) -> bool {
+        !matches!(self.shared.config.credentials, Some(Credentials::Keys { .. }))
     }
 
     /// Has the provider fetch a role's keys, which it keeps.

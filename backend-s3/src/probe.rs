@@ -56,10 +56,13 @@ impl Probe {
         let object = &object(bucket.prefix());
         let (expected, header, next) = match self.step.clone() {
             Step::Keys => {
-                return bucket
-                    .fetch_keys()
-                    .await
-                    .map(|()| if self.may_write { Step::Read } else { Step::Done });
+                bucket.fetch_keys().await?;
+                return match (self.may_write, bucket.has_role()) {
+                    (false, _) => Ok(Step::Done),
+                    (true, true) => Ok(Step::Read),
+                    // A step without a request would pass for an answer of the server.
+                    (true, false) => self.read(bucket, object).await,
+                };
             }
             Step::Read => return self.read(bucket, object).await,
             Step::Write(seen) => {

@@ -1,6 +1,6 @@
 //! Whole clients on a store that is far away, slow, full or unwilling, in virtual time.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 
 use futures_util::future::{join_all, poll_immediate, try_join_all};
 use leasehold_core::testing::TestStore;
@@ -26,6 +26,8 @@ struct Server {
     forbidden: Option<&'static str>,
     /// If set, writes are never answered, and counted here.
     hung_writes: Option<usize>,
+    /// How long each of the remaining calls of the handshake takes.
+    handshake: VecDeque<Duration>,
     connections_max: Option<usize>,
     connections: usize,
     logins: usize,
@@ -110,6 +112,12 @@ impl RecordStore for Link {
         self.swap(&writes).await
     }
 
+    async fn handshake(&mut self) -> Result<bool, StoreError> {
+        let Some(takes) = self.server.lock().handshake.pop_front() else { return Ok(true) };
+        sleep(takes).await;
+        Ok(false)
+    }
+
     fn is_crowded(&self) -> bool {
         self.is_crowded
     }
@@ -136,6 +144,10 @@ impl Far {
     }
 
     async fn backend(&self) -> RecordBackend {
+        self.connect().await.expect("connected")
+    }
+
+    async fn connect(&self) -> Result<RecordBackend, BackendError> {
         let (server, context) = (Arc::clone(&self.server), self.time.watchdog().context());
         let log_in = move || {
             let mut state = server.lock();
@@ -147,9 +159,7 @@ impl Far {
             let is_crowded = state.connections > most / 2;
             std::future::ready(Ok(Link { server: Arc::clone(&server), context: context.clone(), is_crowded }))
         };
-        RecordBackend::connect(self.options.clone(), self.time.watchdog().context(), log_in)
-            .await
-            .expect("connected")
+        RecordBackend::connect(self.options.clone(), self.time.watchdog().context(), log_in).await
     }
 
     async fn client(&self) -> LeaseClient {
@@ -411,6 +421,19 @@ async fn holder_and_standby_outlast_denials_and_throttling() {
         );
         drop(leases);
         standby.await.expect("no panic").expect("it takes over");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_handshake_that_has_begun_backs_off_and_continues_after_timeouts() {
+    const NEVER: Duration = Duration::from_secs(3_600);
+    for (answered, late, connects) in [(1, 4, true), (1, 5, false), (0, 1, false)] {
+        let (far, began) = (Far::new(NEAR, 1), tokio::time::Instant::now());
+        far.server.lock().handshake = [vec![NEAR; answered], vec![NEVER; late]].concat().into();
+        let error = far.connect().await.err().map(|error| error.kind());
+        assert_eq!(error, (!connects).then_some(ErrorKind::Timeout), "{answered}, then {late} late");
+        // Four timeouts, and pauses of at least seven more.
+        assert_eq!(began.elapsed() > far.options.op_timeout * 11, answered > 0);
     }
 }
 
