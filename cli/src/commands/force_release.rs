@@ -82,7 +82,8 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
     if meant.is_empty() || is_group {
         // One step ends all readers with this token, also one that has just joined. Their slots go afterwards.
         let ending = force_grant(client, args, by.clone(), &own).await?;
-        let readers: Vec<_> = meant.into_iter().filter(|holder| holder.lease != *name).collect();
+        let has_slot = |holder: &Holder| holder.lease != *name && !holder.view.is_shared;
+        let readers: Vec<_> = meant.into_iter().filter(has_slot).collect();
         client.force_out(&readers, &by, &args.reason, Duration::ZERO).await?;
         return Ok(ending);
     }

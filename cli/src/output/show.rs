@@ -145,9 +145,12 @@ pub(crate) enum Columns {
     Wide,
 }
 
-/// One row a holder; a lease that is kept without one has a row too. Stored names are shown if one differs from its given name.
+/// One row a holder; a lease that is kept without one has a row too. Leases are shown if one differs from its given name.
 pub(crate) fn table(found: &[Holders], columns: Columns) -> String {
-    let has_slots = found.iter().any(|seen| seen.leases.iter().any(|lease| lease.name != seen.name));
+    let has_slots = found.iter().any(|seen| {
+        seen.leases.iter().any(|lease| lease.name != seen.name)
+            || seen.holders.iter().any(|holder| holder.lease != seen.name)
+    });
     let mut head = vec!["NAME", "HOLDER", "TOKEN", "OWNER", "AGE", "FREE-IN", "WAITING", "MODE"];
     head.extend(has_slots.then_some("LEASE"));
     if columns == Columns::Wide {

@@ -90,6 +90,42 @@ fn revoke_asks_one_holder_by_its_fingerprint() {
 }
 
 #[test]
+fn a_readers_lease_reaches_that_reader_alone() {
+    let bench = Bench::new();
+    let flags = ["--shared", "--ttl=6s", "--on-revoke=stop"];
+    let [asked, forced, other] = ["a", "b", "c"].map(|label| hold(&bench, label, &flags, "$0 check"));
+    let seen = json(&bench, &["inspect", "j"]);
+    assert_eq!(json(&bench, &["list"])[0]["held_by"][0]["lease"], seen["held_by"][0]["lease"]);
+    let [first, second] = [&asked.1, &forced.1].map(|fingerprint| {
+        let mut all = seen["held_by"].as_array().expect("a list").iter();
+        let lease = all.find(|one| one["fingerprint"] == **fingerprint).and_then(|one| one["lease"].as_str());
+        lease.expect("it is shown")
+    });
+    assert!(first.starts_with("j#reader-") && bench.ran(&["inspect", "j"]).stdout.contains(first), "{seen}");
+    let one = json(&bench, &["inspect", first]);
+    assert!(one["held_by"][0]["fingerprint"] == *asked.1 && one["held_by"][1].is_null(), "{one}");
+    let token = one["held_by"][0]["token"].as_str().expect("a token");
+    assert_eq!(bench.ran(&["revoke", first, "--reason=test"]).code, 0);
+    assert_eq!(bench.ran(&["force-release", second, "--token", token, "--reason=test"]).code, 0);
+    stop(&bench);
+    assert_eq!([asked, forced, other].map(|(run, _)| finish_started(run).code), [143, 76, 0]);
+}
+
+#[test]
+fn forcing_all_readers_out_by_their_token_keeps_the_name() {
+    let bench = Bench::new();
+    let _readers = ["a", "b"].map(|label| hold(&bench, label, &["--shared"], ""));
+    let seen = json(&bench, &["inspect", "j"]);
+    let token = seen["held_by"][0]["token"].as_str().expect("a token");
+    assert_eq!(
+        bench.ran(&["force-release", "j", "--token", token, "--keep-for=5m", "--reason=test"]).code,
+        0
+    );
+    assert_eq!(bench.ran(&["run", "-n", "j", "true"]).code, 75);
+    stop(&bench);
+}
+
+#[test]
 fn revoke_frees_a_group_whose_readers_have_died() {
     let bench = Bench::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -6,7 +6,8 @@
 //! | any other reader | `NAME#reader-K`, while its group holds `NAME` |
 //! | a holder of permits | one or more `NAME#permit-K`, of which the others carry the first one's fingerprint |
 //!
-//! A name of these forms is a lock of its own if `NAME` has no group, or is no semaphore.
+//! A name of these forms is a lock of its own if `NAME` has no group, or is no semaphore. Programs address one reader by its
+//! lease, so a native reader also answers to a `NAME#reader-K`, which is derived from its fingerprint.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use crate::kit::names::Names;
 use crate::kit::readers::{Group, Roster};
 use crate::kit::watch::CONCURRENT_MAX;
 use crate::{
-    BackendError, Effect, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName,
-    Token,
+    BackendError, Declared, Effect, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient,
+    LeaseName, Profile, Token,
 };
 
 /// One holder of a name: an exclusive holder, a reader, or a holder of permits.
@@ -30,7 +31,9 @@ pub struct Holder {
     pub name: LeaseName,
     /// How it holds the name.
     pub mode: HoldMode,
-    /// Its lease in the store; of several permits, the one with the lowest index.
+    /// Its lease; of several permits, the one with the lowest index. The client's calls take it to mean this holder.
+    /// A native reader's `NAME#reader-K` is not stored, so backends do not know it. On a store without
+    /// [`Profile::joint_renewal`], a reader has `NAME` here.
     pub lease: LeaseName,
     /// Its fingerprint, token, label and times. A reader has the token of its group.
     pub view: HolderView,
@@ -38,7 +41,7 @@ pub struct Holder {
     pub waiting: Option<u64>,
     /// Whether this entry stands for all readers of a group, because they could not be listed.
     pub is_group: bool,
-    /// Its grants as the store shows them, that of `lease` first.
+    /// Its grants as the store shows them, the lowest permit first.
     pub(crate) grants: Vec<(LeaseName, HolderView)>,
 }
 
@@ -66,7 +69,11 @@ impl Holder {
     }
 
     fn has_lease(&self, lease: &LeaseName) -> bool {
-        self.grants.iter().any(|(name, _)| name == lease)
+        self.grants.iter().any(|(name, _)| name == lease) || self.native_lease().as_ref() == Some(lease)
+    }
+
+    fn native_lease(&self) -> Option<LeaseName> {
+        self.view.is_shared.then(|| self.name.of_reader(&self.view.fingerprint)).flatten()
     }
 
     /// Whether this is a reader that a migration can move to another lease and token.
@@ -150,15 +157,15 @@ impl Holders {
                         None => holders.push(permit),
                     }
                 }
-                (Some(_), Some(group)) => {
+                (Some(_), Some(group)) if !view.is_shared => {
                     let mut reader = Holder { waiting: group.waiting, ..holder(HoldMode::Shared) };
                     // The slot's note of a migration would hide the group's token.
                     reader.view = unmarked_holder(reader.view);
                     reader.view.token = granted(&group.holders[0]);
                     holders.push(reader);
                 }
-                // A slot without a group: its reader is not admitted, or has lost the name.
-                (Some(_), None) => {}
+                // A slot without a group: its reader is not admitted, or has lost the name. `NAME` shows a native reader.
+                (Some(_), _) => {}
                 (None, _) if view.is_shared => holders.push(holder(HoldMode::Shared)),
                 (None, Some(_)) if has_readers && !mutant!(ReadersShownAsOne) => {}
                 (None, Some(_)) => holders.push(Holder { is_group: true, ..holder(HoldMode::Shared) }),
@@ -168,9 +175,20 @@ impl Holders {
         Holders { name, holders, leases, limit: None }
     }
 
-    /// The stored lease with this name, if it was read.
+    /// Gives native readers their leases, on the stores where earlier releases had one per reader.
+    fn with_reader_leases(mut self, store: &Profile) -> Self {
+        for holder in self.holders.iter_mut().filter(|_| store.joint_renewal == Declared::Yes) {
+            if let Some(lease) = holder.native_lease() {
+                holder.lease = lease;
+            }
+        }
+        self
+    }
+
+    /// The stored lease with this name, or the one that has this native reader, if it was read.
     pub fn lease(&self, name: &LeaseName) -> Option<&Inspection> {
-        self.leases.iter().find(|seen| seen.name == *name)
+        let stored = |name: &LeaseName| self.leases.iter().find(|seen| seen.name == *name);
+        stored(name).or_else(|| stored(&self.holders.iter().find(|one| one.lease == *name)?.grants[0].0))
     }
 
     /// The leases that are taken and belong to no holder, such as a name in its lock delay.
@@ -206,7 +224,10 @@ impl LeaseClient {
     /// Dropping the future has no side effects.
     pub async fn holders(&self, name: &LeaseName) -> Result<Holders, BackendError> {
         let is_slot = match name.slot_of() {
-            Some((given, HoldMode::Shared)) => self.may_have_slots(&self.inspect(&given).await?),
+            Some((given, HoldMode::Shared)) => {
+                let own = self.inspect(&given).await?;
+                self.may_have_slots(&own) || Holders::from(own).holders.iter().any(|one| one.has_lease(name))
+            }
             _ => self.as_permit(name).await?.is_some(),
         };
         let given = if is_slot { name.given() } else { name.clone() };
@@ -224,7 +245,7 @@ impl LeaseClient {
             seen.holders.retain(|holder| holder.has_lease(name));
             seen.leases.retain(|lease| lease.name == *name);
         }
-        Ok(seen)
+        Ok(seen.with_reader_leases(self.serving_profile()))
     }
 
     /// As [`LeaseClient::holders`], for all taken names that start with `prefix`, sorted. leasehold's own leases are left
@@ -281,7 +302,13 @@ impl LeaseClient {
                 all.entry(if is_own_lock { &seen.name } else { &name }.clone()).or_default().push(seen);
             }
         }
-        Ok(all.into_iter().map(|(name, leases)| Holders::resolve(name, leases, true)).collect())
+        let resolved = all.into_iter().map(|(name, leases)| Holders::resolve(name, leases, true));
+        Ok(resolved.map(|seen| seen.with_reader_leases(self.serving_profile())).collect())
+    }
+
+    /// The store's profile; in a migration, that of the store on which clients rely now.
+    pub(super) fn serving_profile(&self) -> &Profile {
+        self.backend().facets().serving.map_or(self.profile(), |store| store.profile())
     }
 
     /// Whether a group holds the name, or the readers of a migration's source may hide one.

@@ -41,6 +41,12 @@ impl LeaseName {
         self.as_str().starts_with(Self::RESERVED)
     }
 
+    /// The `NAME#reader-K` of a native reader, which has no such record. `K` is its fingerprint in decimal.
+    pub(crate) fn of_reader(&self, fingerprint: &str) -> Option<LeaseName> {
+        let index = u32::from_str_radix(fingerprint, 16).ok().filter(|_| !self.is_reserved())?;
+        LeaseName::new(format!("{self}#reader-{index}")).ok()
+    }
+
     /// As [`LeaseName::slot_of`], with the index.
     pub(crate) fn slot(&self) -> Option<(LeaseName, HoldMode, u32)> {
         let (name, suffix) = self.as_str().rsplit_once('#').filter(|_| !self.is_reserved())?;

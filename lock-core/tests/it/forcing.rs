@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Error, HolderInfo, LeaseClient, OwnerId, Released, RevokeStanding, Settings, Watchdog,
+    AcquireRequest, Error, HolderInfo, LeaseClient, OwnerId, Released, RevokeRequest, RevokeStanding,
+    Settings, Watchdog,
 };
 
 use crate::support::{both_ways, exclusive_only, manual, name};
@@ -28,6 +29,26 @@ async fn revoking_a_writer_spares_the_readers_after_its_downgrade() -> Result<()
         assert!(matches!(forced, Released::NotHeld { .. }), "{forced:?}");
         assert_eq!(pending.look().await?, RevokeStanding::Overdue);
         assert_eq!(client.holders(&name("n")).await?.holders.len(), 2);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_readers_lease_means_that_reader_alone() -> Result<(), Error> {
+    for store in both_ways(manual) {
+        let client = store.client();
+        let lock = client.lock("n").shared();
+        let _readers = (lock.acquire().await?, lock.acquire().await?);
+        let seen = client.holders(&name("n")).await?;
+        let (one, other) = (&seen.holders[0], &seen.holders[1]);
+        assert!(one.lease != other.lease && seen.lease(&one.lease).is_some(), "{seen:?}");
+        assert_eq!(client.list_holders("n").await?[0].holders[0].lease, one.lease);
+        assert_eq!(client.inspect(&one.lease).await?.holders.len(), 1);
+        let request = RevokeRequest::new(one.lease.clone(), one.view.token, S, "alice", "test");
+        client.request_revoke(&request).await.expect("written").force(Duration::ZERO).await.map(drop)?;
+        assert!(client.inspect(&one.lease).await?.holders.is_empty());
+        let left = client.holders(&name("n")).await?.holders;
+        assert_eq!(left.iter().map(|holder| &holder.lease).collect::<Vec<_>>(), [&other.lease]);
     }
     Ok(())
 }

@@ -23,8 +23,8 @@ use crate::engine::acquire::waited::Waited;
 use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
 use crate::kit::watch::{Watch, inspect_many};
 use crate::{
-    BackendError, BootTime, Claim, Effect, ErrorKind, Inspection, LeaseBackend, LeaseName, Page, Profile,
-    Watchdog,
+    BackendError, BootTime, Claim, Declared, Effect, ErrorKind, HoldMode, Inspection, LeaseBackend,
+    LeaseName, Page, Profile, Watchdog,
 };
 
 /// One call of a wrapper is many calls of the store, so its timeout grows by this many of the measured round trips. The last
@@ -127,12 +127,29 @@ impl LeaseClient {
         &self.0.backend
     }
 
-    /// Reads the current state of a name. [`LeaseClient::inspect_str`] takes it as text.
+    /// Reads the current state of a name. [`LeaseClient::inspect_str`] takes it as text. A reader's
+    /// [lease](crate::Holder::lease) shows that reader.
     ///
     /// # Errors
     /// The backend's error, or a timeout.
     pub async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        self.bounded("inspect", Effect::None, self.0.backend.inspect(name)).await
+        let mut seen = self.bounded("inspect", Effect::None, self.0.backend.inspect(name)).await?;
+        let may_be_native = !seen.is_taken() && self.profile().shared == Declared::Yes;
+        let Some((given, HoldMode::Shared)) = name.slot_of().filter(|_| may_be_native) else {
+            return Ok(seen);
+        };
+        let holders = match self.bounded("inspect", Effect::None, self.0.backend.inspect(&given)).await {
+            // A plain lock can have a name of this form, and a login that may read only that.
+            Err(e) if e.kind() == ErrorKind::PermissionDenied => return Ok(seen),
+            all => all?.holders,
+        };
+        for view in holders {
+            if view.is_shared && given.of_reader(&view.fingerprint).as_ref() == Some(name) {
+                seen.free_in = view.remaining;
+                seen.holders.push(view);
+            }
+        }
+        Ok(seen)
     }
 
     /// As [`LeaseClient::inspect`] of each name, in one request if the store can.
