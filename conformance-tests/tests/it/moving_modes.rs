@@ -77,6 +77,54 @@ async fn forcing_the_last_reader_out_frees_the_name_in_both_stores() {
     }
 }
 
+/// Forces `held` out, and returns how long its name is said to be kept.
+async fn force(fleet: &Fleet, held: &Grant, keep_for: Duration) -> Duration {
+    let operator = fleet.operator();
+    let mut holders = operator.holders(&held.name).await.expect("answered").holders;
+    holders.retain(|holder| holder.view.fingerprint == held.owner.fingerprint());
+    let forced = operator.force_out(&holders, "operator", "a test", keep_for).await.expect("answered");
+    assert!(matches!(forced.0, Released::Released), "{forced:?}");
+    forced.1
+}
+
+#[tokio::test]
+async fn a_reader_that_is_forced_out_beside_another_keeps_writers_out() {
+    for kinds in ALL_KINDS {
+        for stage in [None, Some(Stage::Both), Some(Stage::Draining), Some(Stage::Target)] {
+            let fleet = Fleet::new(kinds);
+            if stage.is_some() {
+                go_until(&fleet.stores.migration(), FINISH, stage).await.expect("answered");
+                fleet.clock.advance(Duration::from_secs(2));
+            }
+            let (forced, other) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
+            assert_eq!(force(&fleet, &forced, TTL / 2).await, TTL / 2, "in {stage:?}");
+            fleet.renew(&other).await;
+            fleet.release(&other).await;
+            assert_eq!(fleet.stores.token_of_the_fleet().await, None, "in {stage:?}");
+            if kinds == NATIVE {
+                fleet.clock.advance(TTL / 2 + Duration::from_secs(1));
+                assert!(fleet.stores.token_of_the_fleet().await.is_some(), "in {stage:?}");
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_reader_of_the_target_alone_is_forced_out_while_the_source_keeps_the_name() {
+    let fleet = Fleet::new(NATIVE);
+    go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
+    let stranger = fleet.read_in(&fleet.stores.source).await;
+    fleet.stores.seal().await;
+    let held = fleet.read_for(TTL).await;
+    let mut request =
+        ForceRelease::new(name("job"), stranger.token(), "operator", "a test", fleet.stores.context.now());
+    request.keep_for = TTL;
+    assert!(matches!(fleet.stores.source.force_release(&request).await, Ok(Released::Released)));
+    force(&fleet, &held, Duration::ZERO).await;
+    assert_eq!(fleet.readers_in(fleet.stores.target.clone()).await, 0);
+    assert_eq!(fleet.stores.token_of_the_fleet().await, None);
+}
+
 #[tokio::test]
 async fn a_reader_with_the_new_min_epoch_joins_a_reader_that_was_carried() {
     for fleet in ALL_KINDS.into_iter().map(Fleet::new) {

@@ -70,19 +70,23 @@ impl Force<'_> {
                     seen.holders.iter().any(|other| other.fingerprint != view.fingerprint)
                 };
                 let is_slot = holder.is_reader() && !view.is_shared;
+                let is_kept = !has_peers || self.client.serving_profile().reader_keep_for == Declared::Yes;
                 let keep_for = if is_slot {
                     // A kept slot stops the group's release, but not its expiry. It would also stop later groups' releases.
                     let group = Group::of(self.client.inspect(&holder.name).await?.holder());
                     group.map_or(Duration::ZERO, |group| group.ttl.min(self.keep_for))
-                } else if has_peers && self.client.profile().reader_keep_for == Declared::No {
-                    Duration::ZERO
-                } else {
+                } else if is_kept || self.client.backend().facets().serving.is_some() {
+                    // A migration passes it to each of its stores that can keep the name.
                     self.keep_for
+                } else {
+                    Duration::ZERO
                 };
                 let is_one = holder.is_reader() || holder.is_writer();
                 let released = self.end(lease, view, keep_for, is_one).await?;
                 if matches!(released, Released::Released) {
-                    kept = kept.max(keep_for);
+                    if is_kept {
+                        kept = kept.max(keep_for);
+                    }
                     if !has_peers && !is_slot {
                         self.fence(lease, view).await;
                     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::try_join;
@@ -13,13 +14,29 @@ use super::record::RESERVED;
 use crate::contract::movable::migrating_reader;
 use crate::kit::readers::forget_groups_ended_in;
 use crate::{
-    BackendError, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page, Released,
-    Token,
+    BackendError, Declared, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page,
+    Released, Token,
 };
 
 impl MigratingBackend {
     fn admin(&self, side: Side) -> &dyn LeaseAdmin {
         self.desk.stores.at(side)
+    }
+
+    /// A forced release in one store, without `keep_for` for a reader beside others if that store cannot honour it.
+    async fn force_in(&self, side: Side, request: &ForceRelease) -> Result<Released, BackendError> {
+        let mut request = request.clone();
+        if request.fingerprint.is_some()
+            && !request.keep_for.is_zero()
+            && self.desk.stores.at(side).connect().await?.profile().reader_keep_for == Declared::No
+        {
+            let seen = self.at(side).inspect(&request.name).await?;
+            let one = request.fingerprint.as_ref();
+            if seen.holders.iter().any(|other| other.is_shared && Some(&other.fingerprint) != one) {
+                request.keep_for = Duration::ZERO;
+            }
+        }
+        self.admin(side).force_release(&request).await
     }
 
     /// The stores that a phase locks, the source first.
@@ -131,14 +148,16 @@ impl LeaseAdmin for MigratingBackend {
             if told.is_draining() && here.free_in.is_none() {
                 phase = Phase::Target;
             }
-            // A reader of the target alone can be beside others in the source.
-            let has_readers = is_reader_slot(&here.name) || is_read_locked(&here);
+            // A reader of the target alone can be beside others in the source, or outlast them while it keeps their name.
+            let has_readers = is_reader_slot(&here.name)
+                || is_read_locked(&here)
+                || (here.holders.is_empty() && request.fingerprint.is_some());
             if told.is_draining() && has_readers && !here.holders.iter().any(is_meant) {
                 (phase, forced) = (Phase::Target, None);
             }
         }
         if phase.locks(Side::Source) {
-            source = Some(self.admin(Side::Source).force_release(request).await?);
+            source = Some(self.force_in(Side::Source, request).await?);
         }
         if !phase.locks(Side::Target) || matches!(source, Some(Released::NotHeld { .. })) {
             return Ok(source.unwrap_or(Released::AlreadyReleased));
@@ -163,9 +182,9 @@ impl LeaseAdmin for MigratingBackend {
         let mut owns: Vec<ForceRelease> = there.holders.iter().filter(is_same).map(own).collect();
         let last = owns.pop().unwrap_or_else(|| request.clone());
         for own in &owns {
-            self.admin(Side::Target).force_release(own).await?;
+            self.force_in(Side::Target, own).await?;
         }
-        let target = self.admin(Side::Target).force_release(&last).await?;
+        let target = self.force_in(Side::Target, &last).await?;
         Ok(match source {
             Some(source) => released(phase, source, target),
             None => target,
