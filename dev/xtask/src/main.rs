@@ -47,7 +47,7 @@ Usage: cargo xtask COMMAND
 
   test [--full | --release | --all-setups] [--resume] [-p CRATE]... [PART...] [-- FILTER]
                       run the default tier, or the named parts
-      --full          also run fault tests, chaos tests, mutants, a longer simulation and compatibility checks
+      --full          also run fault tests, chaos tests, mutants, a longer simulation, compatibility checks and the endurance group
       --release       also check features, other platforms, rustdoc, packaging and the release archive
       --all-setups    also run clusters, secured servers and other server versions (dev/setups/README.md)
       --resume        continue an interrupted run with the same arguments and source

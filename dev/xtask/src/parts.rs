@@ -27,13 +27,6 @@ pub(crate) struct Part {
     pub(crate) run: fn(&Turn<'_>) -> Result<Done, String>,
 }
 
-impl Part {
-    /// The tier whose system packages it needs.
-    pub(crate) fn needs(&self) -> Tier {
-        if self.name == "endurance" { Tier::Default } else { self.tier }
-    }
-}
-
 /// What a part gets.
 pub(crate) struct Turn<'a> {
     pub(crate) tier: Tier,
@@ -77,13 +70,13 @@ pub(crate) const PARTS: &[Part] = &[
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
     part("api", Tier::Full, 30, api, "the public API and Cargo features of each release are still there"),
     part("released", Tier::Full, 30, released, "each release's binary beside the current one, on every store; needs the git history and micromamba"),
+    part("endurance", Tier::Full, 60, endurance, "each store far away, crowded, out of order and after many names; takes a filter; needs micromamba"),
     part("features", Tier::Release, 30, features, "each feature compiles alone, and none brings OpenSSL"),
     part("tls", Tier::Release, 60, tls, "the examples and a lease over TLS with each store's feature alone, and with each crypto provider; needs micromamba"),
     part("portable", Tier::Release, 50, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
     part("rustdoc", Tier::Release, 15, rustdoc, "the API documentation builds without warnings"),
     part("packages", Tier::Release, 45, packages, "each crate builds from its own package"),
     part("dist", Tier::Release, 120, dist, "the static binary passes the CLI's tests, and works in an empty root and in its image; needs rustup and micromamba"),
-    part("endurance", Tier::AllSetups, 60, endurance, "each store far away, crowded, out of order and after many names; takes a filter; needs micromamba"),
     part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),

@@ -113,7 +113,7 @@ pub(crate) fn run(options: Options) -> Outcome {
     {
         needs::conda_servers()?;
     }
-    println!("{}", needs::install(parts.iter().map(|part| part.needs()).fold(options.tier, Tier::max))?);
+    println!("{}", needs::install(parts.iter().map(|part| part.tier).fold(options.tier, Tier::max))?);
     let mut rows = vec![["part", "took", "result"].map(str::to_owned).to_vec()];
     let (mut total, mut failures) = (Counts::default(), Vec::new());
     for part in parts {
@@ -212,10 +212,8 @@ mod tests {
     fn options_choose_parts() {
         assert_eq!(names(&[]), ["build", "tests", "doctests", "pages"]);
         let full = names(&["--full"]);
-        assert!(
-            full.contains(&"tests") && full.contains(&"mutants") && !full.contains(&"setups"),
-            "{full:?}"
-        );
+        assert!(["tests", "mutants", "endurance"].iter().all(|part| full.contains(part)), "{full:?}");
+        assert!(!full.contains(&"setups"), "{full:?}");
         assert_eq!(
             names(&["--release"])[full.len()..],
             ["features", "tls", "portable", "rustdoc", "packages", "dist"]
