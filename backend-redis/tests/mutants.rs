@@ -19,13 +19,16 @@ fn prove() -> std::process::ExitCode {
 
     // What takes a fault to show is not about the scripts.
     let with_fault = |case: &Case| case.name.starts_with("fault/");
-    let long = |case: &Case| with_fault(case) || LONG_WAITS.contains(&case.name);
+    // The release of a permit notifies its semaphore's queue whether or not the record is marked.
+    let needs_no_mark = |case: &Case| {
+        with_fault(case) || LONG_WAITS.contains(&case.name) || case.name.starts_with("semaphore/")
+    };
 
     let mut proof = Proof::new(|| Box::new(harness::plain()));
     // The clock comes first: other cases raise the floor of the whole namespace above it.
     proof.found_like(Mutant::RedisTokenWithoutClock, "TokenWithoutClock", with_fault);
     proof.found_like(Mutant::RedisReleaseIgnoresOwner, "ReleaseIgnoresOwner", with_fault);
-    proof.found_like(Mutant::RedisRefusalUnmarked, "WakeLost", long);
+    proof.found_like(Mutant::RedisRefusalUnmarked, "WakeLost", needs_no_mark);
     proof.found_like(Mutant::RedisRenewIgnoresOwner, "RenewIgnoresOwner", with_fault);
     for (defect, cases) in [
         (
