@@ -53,6 +53,10 @@ const fn sixteen_clients(access: Access) -> Load {
 
 const ALONE: (&str, Load) = ("1 task", Load { hold: Duration::ZERO, ..contended(1, 1) });
 const NAMES: (&str, Load) = ("64 names", Load { names: 64, hold: Duration::ZERO, ..contended(1, 64) });
+const READ_ALONE: (&str, Load) =
+    ("1 task, read lock", Load { access: Access::ReadWrite { read_percent: 100 }, ..ALONE.1 });
+const PERMIT_ALONE: (&str, Load) =
+    ("1 task, limit 4", Load { access: Access::Permit { limit: 4 }, ..ALONE.1 });
 const CLIENTS: (&str, Load) = ("16 clients, one name", contended(16, 16));
 const TASKS: (&str, Load) = ("200 tasks, one name", contended(1, 200));
 const READS: (&str, Load) =
@@ -64,11 +68,13 @@ type Row = (&'static str, &'static str, (&'static str, Load), Option<f64>);
 
 const ROWS: &[Row] = &[
     ("redis", "redisson", ALONE, None),
+    ("redis", "redisson-rw", READ_ALONE, Some(1.3)),
+    ("redis", "redisson-semaphore", PERMIT_ALONE, Some(1.1)),
     ("redis", "redisson", NAMES, None),
     ("redis", "redisson", TASKS, Some(1.1)),
     ("redis", "redisson-fair", CLIENTS, Some(1.25)),
-    ("redis", "redisson-rw", READS, Some(1.0)),
-    ("redis", "redisson-semaphore", PERMITS, Some(1.0)),
+    ("redis", "redisson-rw", READS, Some(2.0)),
+    ("redis", "redisson-semaphore", PERMITS, Some(1.8)),
     ("etcd", "go-mutex", ALONE, Some(1.0)),
     ("etcd", "go-mutex", NAMES, Some(1.7)),
     ("etcd", "go-mutex", TASKS, Some(1.5)),
@@ -83,8 +89,8 @@ const ROWS: &[Row] = &[
     ("postgres", "spring", NAMES, None),
     ("postgres", "spring", TASKS, None),
     ("postgres", "spring", CLIENTS, Some(1.1)),
-    (MYSQL, "spring-mariadb", ALONE, Some(1.0)),
-    (MYSQL, "spring-mariadb", NAMES, Some(1.0)),
+    (MYSQL, "spring-mariadb", ALONE, Some(1.1)),
+    (MYSQL, "spring-mariadb", NAMES, Some(1.1)),
 ];
 
 const ROUND: Duration = Duration::from_secs(1);
