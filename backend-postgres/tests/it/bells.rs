@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use leasehold_core::{LeaseBackend, LeaseClient, Settings, Wait, queue_ticket};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend};
+use leasehold_testkit::postgres::PostgresOptions;
 use sqlx::postgres::{PgListener, PgPoolOptions};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -16,7 +17,8 @@ const CLIENTS: u64 = 6;
 const ADVISORY_LOCKS: &str = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'";
 
 async fn with_role() -> Fixture {
-    let fixture = Fixture::patient(Mode::Rows).await;
+    let options = PostgresOptions::new().set("shared_preload_libraries", "pg_stat_statements");
+    let fixture = Fixture::with(options, |config| be_patient(config, Mode::Rows)).await;
     let rights = leasehold_postgres::rights_sql(&Namespace::default(), "app");
     fixture.server.sql(&format!("CREATE ROLE app LOGIN; {rights}"));
     fixture
@@ -85,6 +87,9 @@ async fn a_busy_queue_moves_without_notifications_until_a_watcher_needs_one() {
     let statements: u64 = backends.iter().map(|backend| backend.counters().statements).sum();
     println!("{statements} statements for {} grants", grants.load(SeqCst));
     until("no bell is left", SOON, async || (fixture.server.sql(ADVISORY_LOCKS) == "0").then_some(())).await;
+    fixture.server.sql("CREATE EXTENSION pg_stat_statements");
+    let blocks = "SELECT count(*) FROM pg_stat_statements WHERE query LIKE 'DO %lock_not_available OR%'";
+    assert_eq!(fixture.server.sql(blocks), "1", "waiters crowd out the user's statement statistics");
     assert_no_errors(&fixture);
 }
 

@@ -32,8 +32,6 @@ impl Server {
             "zk" => Server::Zk(ZkOptions::stock().on_disk(true).line("maxClientCnxns=0").start()?),
             "postgres" => {
                 let options = PostgresOptions::new().set("max_connections", "500");
-                // The text of each wait for a bell differs, and the calls of an evicted statement leave the sum.
-                let options = options.set("pg_stat_statements.max", "100000");
                 let server = options.set("shared_preload_libraries", "pg_stat_statements").start()?;
                 server.sql("CREATE EXTENSION pg_stat_statements");
                 Server::Postgres { _log: log_to_disk(&server)?, server }
