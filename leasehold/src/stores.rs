@@ -43,36 +43,33 @@ pub(crate) fn port_of(scheme: &str) -> Option<u16> {
 }
 
 pub(crate) fn register(builder: &mut RegistryBuilder) {
-    builder.add("memory", |url, context| async move { memory(&url, context) });
+    add(builder, &["memory"], |url, context| async move { memory(&url, context) });
     #[cfg(feature = "sqlite")]
-    builder.add("sqlite", |url, context| async move { sqlite(&url, context).await });
+    add(builder, &["sqlite"], |url, context| async move { sqlite(&url, context).await });
     #[cfg(any(feature = "postgres", feature = "postgres-no-provider"))]
-    for scheme in crate::postgres::SCHEMES {
-        builder.add(scheme, |url, context| async move { postgres(&url, context).await });
-    }
+    add(builder, crate::postgres::SCHEMES, |url, context| async move { postgres(&url, context).await });
     #[cfg(feature = "mysql")]
-    for scheme in leasehold_mysql::SCHEMES {
-        builder.add(scheme, |url, context| async move { mysql(&url, context).await });
-    }
+    add(builder, leasehold_mysql::SCHEMES, |url, context| async move { mysql(&url, context).await });
     #[cfg(any(feature = "redis", feature = "redis-no-provider"))]
-    for scheme in crate::redis::SCHEMES {
-        builder.add(scheme, |url, context| async move { redis(&url, context).await });
-    }
+    add(builder, crate::redis::SCHEMES, |url, context| async move { redis(&url, context).await });
     #[cfg(any(feature = "etcd", feature = "etcd-no-provider"))]
-    for scheme in crate::etcd::SCHEMES {
-        builder.add(scheme, |url, context| async move { etcd(&url, context).await });
-    }
+    add(builder, crate::etcd::SCHEMES, |url, context| async move { etcd(&url, context).await });
     #[cfg(any(feature = "zk", feature = "zk-no-provider"))]
-    for scheme in crate::zk::SCHEMES {
-        builder.add(scheme, |url, context| async move { zk(&url, context).await });
-    }
+    add(builder, crate::zk::SCHEMES, |url, context| async move { zk(&url, context).await });
     #[cfg(any(feature = "kubernetes", feature = "kubernetes-no-provider"))]
-    for scheme in crate::kubernetes::SCHEMES {
-        builder.add(scheme, |url, context| async move { kubernetes(&url, context).await });
-    }
+    add(builder, crate::kubernetes::SCHEMES, |url, context| async move { kubernetes(&url, context).await });
     #[cfg(any(feature = "s3", feature = "s3-no-provider"))]
-    for scheme in crate::s3::SCHEMES {
-        builder.add(scheme, |url, context| async move { s3(&url, context).await });
+    add(builder, crate::s3::SCHEMES, |url, context| async move { s3(&url, context).await });
+}
+
+/// Registers one factory under each of a store's schemes.
+fn add<F, Fut>(builder: &mut RegistryBuilder, schemes: &[&str], factory: F)
+where
+    F: Fn(StoreUrl, BackendContext) -> Fut + Copy + Send + Sync + 'static,
+    Fut: Future<Output = Result<Arc<dyn LeaseBackend>, ConnectError>> + Send + 'static,
+{
+    for scheme in schemes {
+        builder.add(scheme, factory);
     }
 }
 
@@ -192,13 +189,8 @@ async fn redis(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseB
 async fn etcd(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use crate::etcd::{EtcdBackend, EtcdConfig};
     refuse_unknown_but(url, EtcdConfig::PARAMS, EtcdConfig::knows_param)?;
-    let config = EtcdConfig::from_params(
-        url.scheme(),
-        url.hosts()?,
-        url.path(),
-        url.user_info()?,
-        url.params().to_vec(),
-    )?;
+    let (hosts, login) = (url.hosts()?, url.user_info()?);
+    let config = EtcdConfig::from_params(url.scheme(), hosts, url.path(), login, url.params().to_vec())?;
     Ok(Arc::new(EtcdBackend::connect(config, context).await?))
 }
 
@@ -207,13 +199,8 @@ async fn etcd(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBa
 async fn zk(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
     use crate::zk::{ZkBackend, ZkConfig};
     refuse_unknown_but(url, ZkConfig::PARAMS, ZkConfig::is_foreign_param)?;
-    let config = ZkConfig::from_params(
-        url.scheme(),
-        url.hosts()?,
-        url.path(),
-        url.user_info()?,
-        url.params().to_vec(),
-    )?;
+    let (hosts, login) = (url.hosts()?, url.user_info()?);
+    let config = ZkConfig::from_params(url.scheme(), hosts, url.path(), login, url.params().to_vec())?;
     Ok(Arc::new(ZkBackend::connect(config, context).await?))
 }
 
