@@ -164,7 +164,12 @@ impl ReaderList {
             let info = HolderInfo::default().with_note(KEPT_KEY, String::new());
             self.readers.push(Record { owner, token: record.token, expires, acquired_unix_ms: 0, info });
         }
-        (Released::Released, self.write_or_end(record, request.keep_for, now), ended)
+        // A name that is only kept may be waiting for a reader that was forced out and has not noticed yet.
+        let keep_for = match (&request.fingerprint, record.owner) {
+            (Some(_), None) => request.keep_for.max(record.expires.since(now)),
+            _ => request.keep_for,
+        };
+        (Released::Released, self.write_or_end(record, keep_for, now), ended)
     }
 
     /// As [`Record::convert`], to a reader or to a joint grant.
@@ -248,5 +253,40 @@ impl ReaderList {
             return record.end(keep_for, now);
         }
         self.write(record)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_request_without_a_fingerprint_shortens_a_kept_name() {
+        let (now, minute) = (BootTime::ZERO, Duration::from_secs(60));
+        let token = Token::new(7).expect("legal");
+        let kept = Record {
+            owner: None,
+            token,
+            expires: now + minute,
+            acquired_unix_ms: 0,
+            info: HolderInfo::default(),
+        };
+        let force = |fingerprint: Option<String>, keep_for: Duration| {
+            let name = LeaseName::new("n").expect("legal");
+            let request = ForceRelease {
+                fingerprint,
+                keep_for,
+                ..ForceRelease::new(name, token, "an operator", "stuck", now)
+            };
+            ReaderList::default().force_release(Some(kept.clone()), &request, now).1
+        };
+        let reader = Some(OwnerId::random().fingerprint());
+        assert_eq!(force(reader.clone(), Duration::ZERO), Write::Put(kept.clone()));
+        assert_eq!(force(reader.clone(), minute / 2), Write::Put(kept.clone()));
+        assert_eq!(
+            force(reader, minute * 2),
+            Write::Put(Record { expires: now + minute * 2, ..kept.clone() })
+        );
+        assert_eq!(force(None, Duration::ZERO), Write::Remove(token));
     }
 }
