@@ -38,137 +38,98 @@ pub struct Least {
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// What most stores promise. Each row states its own name, durability, waiting, shortest TTL and batch size.
+const USUAL: Least = Least {
+    name: "",
+    expiry: Expiry::Ttl,
+    token: TokenSource::Value,
+    durability: Durability::Disk,
+    wait: WaitMode::Poll,
+    ttl_change: TtlChange::InPlace,
+    ttl_min: Duration::from_secs(1),
+    ttl_max: DAY,
+    batch_max: 1,
+    keep_for: Declared::Yes,
+    admin: true,
+    fenced: true,
+};
+
 /// The requirements for the built-in stores.
 pub const LEAST: &[Least] = &[
     Least {
         name: "memory",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Process,
         wait: WaitMode::Notify,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_millis(100),
-        ttl_max: DAY,
         batch_max: 512,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "sqlite",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Notify,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_millis(500),
-        ttl_max: DAY,
         batch_max: 64,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "redis",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Process,
         wait: WaitMode::Notify,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_millis(500),
-        ttl_max: DAY,
         batch_max: 500,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "postgres-advisory",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Notify,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_secs(1),
-        ttl_max: DAY,
         batch_max: 1,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "postgres-pooler",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Poll,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_millis(500),
-        ttl_max: DAY,
         batch_max: 1_000,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "postgres",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Notify,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_millis(500),
-        ttl_max: DAY,
         batch_max: 1_000,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "mysql",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Poll,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_millis(500),
-        ttl_max: DAY,
         batch_max: 128,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "k8s",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Notify,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_secs(1),
-        ttl_max: DAY,
         batch_max: 1,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "s3",
-        expiry: Expiry::Ttl,
-        token: TokenSource::Value,
         durability: Durability::Disk,
         wait: WaitMode::Poll,
-        ttl_change: TtlChange::InPlace,
         ttl_min: Duration::from_secs(1),
-        ttl_max: DAY,
         batch_max: 1,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         name: "etcd",
-        expiry: Expiry::Ttl,
         token: TokenSource::Native,
         durability: Durability::Replicated,
         wait: WaitMode::Notify,
@@ -176,9 +137,7 @@ pub const LEAST: &[Least] = &[
         ttl_min: Duration::from_secs(2),
         ttl_max: Duration::from_secs(30 * 24 * 3600),
         batch_max: 512,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
     Least {
         // On servers whose administrator changed nothing.
@@ -191,9 +150,7 @@ pub const LEAST: &[Least] = &[
         ttl_min: Duration::from_secs(4),
         ttl_max: Duration::from_secs(30),
         batch_max: 1024,
-        keep_for: Declared::Yes,
-        admin: true,
-        fenced: true,
+        ..USUAL
     },
 ];
 
