@@ -167,17 +167,24 @@ pub(crate) async fn keep_for_is_kept_or_refused(bench: Bench) -> Result<(), Fail
     Ok(())
 }
 
+/// Checks that `settings` are rejected without a store call, and that plain ones are granted.
+async fn is_unsupported(bench: &Bench, node: &Node, settings: &Settings) -> Result<(), Failed> {
+    let name = bench.name();
+    let error = take!(node.client.try_acquire(&name, settings).await, Err(error) => error, "expected the setting to be rejected, got");
+    let error = take!(error, AcquireError::Backend(error) => error, "expected a backend error, got");
+    refused_before_io(&error, ErrorKind::Unsupported)?;
+    check!(
+        node.store.log().is_empty(),
+        "expected a rejection without a store call, but the store was called"
+    );
+    node.lease(&name, &node.settings()).await?.release().await?;
+    Ok(())
+}
+
 /// The client rejects `min_hold` without a store call if the profile does not declare `keep_for`.
 pub(crate) async fn min_hold_is_refused_where_no_name_is_kept(bench: Bench) -> Result<(), Failed> {
     let a = bench.node_with(|profile| profile.with_keep_for(Declared::No)).await?;
-    let name = bench.name();
-    let settings = a.settings().min_hold(a.ttl());
-    let error = take!(a.client.try_acquire(&name, &settings).await, Err(error) => error, "expected the setting to be rejected, got");
-    let error = take!(error, AcquireError::Backend(error) => error, "expected a backend error, got");
-    refused_before_io(&error, ErrorKind::Unsupported)?;
-    check!(a.store.log().is_empty(), "expected a rejection without a store call, but the store was called");
-    a.lease(&name, &a.settings()).await?.release().await?;
-    Ok(())
+    is_unsupported(&bench, &a, &a.settings().min_hold(a.ttl())).await
 }
 
 /// The client rejects `lock_delay` without a store call if grants expire with a session.
@@ -187,14 +194,7 @@ pub(crate) async fn lock_delay_is_refused_where_sessions_carry_grants(bench: Ben
         profile
     };
     let a = bench.node_with(in_sessions).await?;
-    let name = bench.name();
-    let settings = a.settings().lock_delay(a.ttl());
-    let error = take!(a.client.try_acquire(&name, &settings).await, Err(error) => error, "expected the setting to be rejected, got");
-    let error = take!(error, AcquireError::Backend(error) => error, "expected a backend error, got");
-    refused_before_io(&error, ErrorKind::Unsupported)?;
-    check!(a.store.log().is_empty(), "expected a rejection without a store call, but the store was called");
-    a.lease(&name, &a.settings()).await?.release().await?;
-    Ok(())
+    is_unsupported(&bench, &a, &a.settings().lock_delay(a.ttl())).await
 }
 
 /// The client rejects `set_ttl` without a store call, and keeps the lease, if the profile does not allow a TTL to

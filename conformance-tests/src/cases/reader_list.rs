@@ -46,6 +46,16 @@ pub(super) async fn is_released(node: &Node, claim: &Claim) -> Result<(), Failed
     Ok(())
 }
 
+/// Checks that a reader that was forced out learns by whom and why.
+async fn is_told(node: &Node, grant: &Grant) -> Result<(), Failed> {
+    let answer = node.renew(&grant.claim(), node.long_ttl()).await?;
+    check!(
+        matches!(&answer, RenewAnswer::Lost(LostCause::Revoked { by, reason }) if by == "an operator" && reason == "stuck"),
+        "expected `Revoked` with the operator and the reason, got {answer:?}"
+    );
+    Ok(())
+}
+
 /// Overlapping readers have one token and are each shown once, however often they repeat their requests.
 pub(crate) async fn retried_reader_is_one_reader(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
@@ -172,20 +182,12 @@ pub(crate) async fn forced_release_ends_the_named_reader(bench: Bench) -> Result
         (request.fingerprint, request.keep_for) = (is_named.then(|| grant.owner.fingerprint()), keep_for);
         Ok::<_, Failed>(matches!(b.admin()?.force_release(&request).await?, Released::Released))
     };
-    let is_told = async |grant: &Grant| {
-        let answer = a.renew(&grant.claim(), a.long_ttl()).await?;
-        check!(
-            matches!(&answer, RenewAnswer::Lost(LostCause::Revoked { by, reason }) if by == "an operator" && reason == "stuck"),
-            "expected `Revoked` with the operator and the reason, got {answer:?}"
-        );
-        Ok::<_, Failed>(())
-    };
     let (first, second) = (read(&a, &name).await?, read(&a, &name).await?);
     check!(
         force(&first, true, Duration::ZERO).await?,
         "expected the first reader to be released, but it was not"
     );
-    is_told(&first).await?;
+    is_told(&a, &first).await?;
     check!(!force(&first, true, Duration::ZERO).await?, "expected a repetition to end nothing, but it did");
     shows(&b.store_inspect(&name).await?, &[&second])?;
     is_renewed(&a, &second.claim()).await?;
@@ -202,8 +204,8 @@ pub(crate) async fn forced_release_ends_the_named_reader(bench: Bench) -> Result
         force(&first, false, a.long_ttl()).await?,
         "expected both readers to be released, but they were not"
     );
-    is_told(&first).await?;
-    is_told(&second).await?;
+    is_told(&a, &first).await?;
+    is_told(&a, &second).await?;
     take!(b.attempt(&reader(&b, &name, b.ttl())).await?, Attempt::Held(_) => (), "expected a kept name to refuse a reader, got");
     Ok(())
 }
@@ -236,11 +238,7 @@ pub(crate) async fn forced_reader_keeps_writers_out(bench: Bench) -> Result<(), 
     let name = bench.name();
     let (first, second) = (read(&a, &name).await?, read(&a, &name).await?);
     force(&first, a.long_ttl()).await?;
-    let answer = a.renew(&first.claim(), a.long_ttl()).await?;
-    check!(
-        matches!(&answer, RenewAnswer::Lost(LostCause::Revoked { by, reason }) if by == "an operator" && reason == "stuck"),
-        "expected `Revoked` with the operator and the reason, got {answer:?}"
-    );
+    is_told(&a, &first).await?;
     is_renewed(&a, &second.claim()).await?;
     let third = read(&b, &name).await?;
     shows(&b.store_inspect(&name).await?, &[&second, &third])?;
