@@ -180,16 +180,21 @@ impl Store {
             if !self.note(OP, request, &found, give_up).await? {
                 continue;
             }
-            let ended = if request.keep_for.is_zero() {
+            let mut keep_for = request.keep_for;
+            if request.fingerprint.is_some() && found.record.owner.is_none() {
+                // The name may be kept for another reader.
+                keep_for = keep_for.max(self.left(OP, found.lease, give_up).await?.unwrap_or_default());
+            }
+            let ended = if keep_for.is_zero() {
                 let compares = found.is_same(&self.keys.lease(&request.name));
                 self.delete(OP, &request.name, compares, None, give_up).await?
             } else {
-                self.keep(OP, &request.name, found, request.keep_for, give_up).await?
+                self.keep(OP, &request.name, found, keep_for, give_up).await?
             };
             match ended {
                 Ended::Instead(Some(found)) if found.token == request.token => {}
                 Ended::Unclear(Some(found)) if found.token == request.token => {}
-                Ended::Unclear(_) if !request.keep_for.is_zero() => return Err(maybe_kept(OP)),
+                Ended::Unclear(_) if !keep_for.is_zero() => return Err(maybe_kept(OP)),
                 // The grant was there when this call began, and is gone.
                 Ended::Done | Ended::Unclear(_) => return Ok(Released::Released),
                 Ended::Instead(other) => return Ok(not_ours(other)),

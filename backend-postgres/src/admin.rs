@@ -76,7 +76,8 @@ impl LeaseAdmin for PostgresBackend {
         let query = || {
             let query = store.statements.force_release.query().bind(request.name.as_str().to_owned());
             let query = query.bind(request.token.as_i64()).bind(keep_micros(request.keep_for));
-            query.bind(store.channel.clone()).bind(text(&request.by)).bind(text(&request.reason))
+            let query = query.bind(store.channel.clone()).bind(text(&request.by)).bind(text(&request.reason));
+            query.bind(request.fingerprint.is_some())
         };
         let answer = store.call(OP, Does::Write, query).await;
         let rows = answer.map_err(|e| e.with_name(&request.name))?;

@@ -86,7 +86,8 @@ impl LeaseAdmin for SqliteBackend {
         let Some(seen) = look.contention(&store.clock_id, store.now()) else {
             return Ok(Released::AlreadyReleased);
         };
-        if look.is_shared() {
+        // The statement below would shorten a name that is kept for another reader.
+        if look.is_shared() || (request.fingerprint.is_some() && seen.holder.is_none()) {
             return store.force_release_shared(&file, request).await;
         }
         let keep = request.keep_for;

@@ -2,6 +2,7 @@
 -- kept, by the token of its last holder or the floor that is shown of it: whatever is granted afterwards is larger.
 --
 -- $1 name  $2 token  $3 how long the name stays taken, µs, or 0  $4 channel  $5 by  $6 reason
+-- $7 whether one holder is meant: that never shortens a kept name, which may be waiting for another
 -- Returns how many were ended. The token stays in the row: later ones are larger. Readers are left to `release_reader.sql`.
 WITH ended AS (
     UPDATE leasehold.leases AS l
@@ -10,8 +11,8 @@ WITH ended AS (
            revoked_reason = CASE WHEN l.owner IS NULL THEN l.revoked_reason ELSE $6 END,
            revoked_at     = clock_timestamp(),
            owner = NULL, info = '',
-           expires_at = CASE WHEN $3 = 0 THEN 'epoch'
-                             ELSE clock_timestamp() + $3 * interval '1 microsecond' END
+           expires_at = GREATEST(CASE WHEN $7 AND l.owner IS NULL THEN l.expires_at END,
+               CASE WHEN $3 = 0 THEN 'epoch' ELSE clock_timestamp() + $3 * interval '1 microsecond' END)
      WHERE l.name = $1 AND l.format = 1 AND l.expires_at > clock_timestamp() AND NOT {is_group l}
        AND CASE WHEN l.owner IS NOT NULL THEN l.token = $2
                 ELSE $2 IN (l.token, GREATEST(l.token, (SELECT m.value FROM leasehold.meta AS m

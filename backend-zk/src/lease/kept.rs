@@ -80,7 +80,10 @@ impl Store {
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
         let forcing = async {
             let (text, read) = client.get_data(&path).await?;
-            if Kept::from_text(&text).is_none_or(|kept| kept.token != request.token) {
+            // It may be kept for another reader. Only wall clocks tell what is left, so the whole time is compared.
+            let is_longer =
+                |kept: &Kept| request.fingerprint.is_some() && kept.for_ms > millis(request.keep_for);
+            if Kept::from_text(&text).is_none_or(|kept| kept.token != request.token || is_longer(&kept)) {
                 return Ok(Released::AlreadyReleased);
             }
             // The `kept` of a later grant has version 0 too. This write marks the node, and its reply tells which one it is.

@@ -145,6 +145,19 @@ async fn readers_are_shown_and_released_by_force_singly_or_together() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_request_without_a_fingerprint_frees_a_kept_name() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    let reader = granted(backend, &shared()).await;
+    force(backend, reader.token, None, TTL).await;
+    let mut late = ForceRelease::new(name("n"), reader.token, "operator", "test", now());
+    late.fingerprint = Some(reader.owner.fingerprint());
+    assert!(matches!(backend.force_release(&late).await, Ok(Released::AlreadyReleased)));
+    assert!(refusal(backend, "n", TTL).await.holder.is_none());
+    force(backend, reader.token, None, Duration::ZERO).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_conversion_admits_the_waiting_reader_with_the_writers_token() {
     let fixture = Fixture::new().await;
     let (backend, rival) = (&fixture.backend, fixture.rival().await);

@@ -66,6 +66,8 @@ if is_shared(record) then
   redis.call('DEL', KEYS[4])
 elseif kind == '1H' then
   leave_note(KEYS[3], string.sub(record, 3, 34))
+elseif ARGV[7] ~= '' then
+  keep = math.max(keep, left)
 end
 if keep == 0 then
   redis.call('DEL', KEYS[1])
