@@ -17,11 +17,12 @@ use crate::statements::{Literal, PgQuery};
 use crate::wait::bells::{BELLS_MAX, Bell, SLICE};
 
 impl Store {
-    /// Sets an idle connection aside for a bell, which the first join locks. A bell is never worth a login.
+    /// Sets an idle connection aside for a bell, which the first join locks. A bell is never worth a login, or a connection
+    /// that a listening client would [close](Store::shed).
     pub(super) async fn new_bell(&self, owner: OwnerId) -> Option<Bell> {
-        let (room, pool) = (self.bells.admit(self.now())?, self.pool());
+        let (room, pool) = (self.bells.admit()?, self.pool());
         let is_spare = pool.has_idle() && self.config.calls_max() > BELLS_MAX && !self.hub.is_crowded();
-        if !is_spare || self.config.op_timeout < SLICE * 2 {
+        if !is_spare || !self.may_hold() || self.config.op_timeout < SLICE * 2 {
             return None;
         }
         let taken = pool.take_free(OP, &self.conn, self.give_up()).await.ok()??;

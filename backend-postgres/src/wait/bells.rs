@@ -16,8 +16,6 @@ use crate::error::Does;
 pub(super) const SLICE: Duration = Duration::from_millis(250);
 /// Each takes a connection from the pool for calls. Further waiters listen.
 pub(super) const BELLS_MAX: usize = 2;
-/// After this time, a wait says little about the next one.
-const RECENT: Duration = Duration::from_secs(1);
 
 /// A connection whose session has the advisory lock of an owner's ticket. Dropping it unlocks in the background.
 #[derive(Debug)]
@@ -56,7 +54,7 @@ struct State {
     /// The bells between two statements, each with the time from which it counts as unused.
     resting: Vec<(Bell, BootTime)>,
     is_swept: bool,
-    woken_at: Option<BootTime>,
+    was_woken: bool,
 }
 
 impl Bells {
@@ -65,13 +63,15 @@ impl Bells {
     }
 
     /// Notes that the store has woken a waiter.
-    pub(super) fn woken(&self, now: BootTime) {
-        self.state.lock().woken_at = Some(now);
+    pub(super) fn woken(&self) {
+        self.state.lock().was_woken = true;
     }
 
-    /// Room for a bell, if this client has just waited. Only queues that move fast gain by bells.
-    pub(super) fn admit(&self, now: BootTime) -> Option<OwnedSemaphorePermit> {
-        self.state.lock().woken_at.filter(|at| now.since(*at) < RECENT)?;
+    /// Room for a bell, if this client has been woken before. One that waits only once gains nothing by a bell.
+    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
+        if !self.state.lock().was_woken {
+            return None;
+        }
         Arc::clone(&self.room).try_acquire_owned().ok()
     }
 

@@ -1,6 +1,6 @@
 //! A hand-over that wakes one client. A notification wakes every listener of the database, whatever it says.
 //!
-//! 1. A writer whose client has just waited joins the queue with a *bell*: a session-level advisory lock on its ticket.
+//! 1. A writer whose client has waited before joins the queue with a *bell*: a session-level advisory lock on its ticket.
 //! 2. It blocks on its predecessor's bell, one [slice](crate::wait::bells::SLICE) at a time, and makes an attempt after each.
 //! 3. Its release unlocks the bell with the commit, and notifies nobody if the next entry is marked as blocking.
 //! 4. If the predecessor has no bell, or the wait lasts, it removes the mark and [listens](crate::wait::waiter).
@@ -195,8 +195,7 @@ impl Policy for Ringing {
     }
 
     fn notified(&self) {
-        let store = &self.listening.store;
-        store.bells.woken(store.now());
+        self.listening.store.bells.woken();
         self.listening.notified();
     }
 }

@@ -25,7 +25,7 @@ impl Store {
         self.budget.holds_until.fetch_max((self.now() + ttl).as_nanos(), Ordering::Relaxed);
     }
 
-    fn may_hold(&self) -> bool {
+    pub(super) fn may_hold(&self) -> bool {
         self.now().as_nanos() < self.budget.holds_until.load(Ordering::Relaxed)
     }
 

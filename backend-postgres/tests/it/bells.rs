@@ -109,19 +109,21 @@ async fn a_blocked_waiter_holds_up_no_maintenance_and_listens_in_the_end() {
     )
     .await;
     let (wanted, seen) = (request("n", TTL), refusal(&own, "n", TTL).await);
-    let (mut waiter, _) = until("a waiter has a bell", TTL, async || {
+    until("the client has been woken", TTL, async || {
         let first = grant(holder, "first", TTL).await;
         let mut waiter = own.waiter(&request("first", TTL)).await.expect("queued");
         tokio::join!(waiter.wait(&seen), release(holder, &first));
         waiter.leave().await;
-        let mut waiter = own.waiter(&wanted).await.expect("queued");
-        if fixture.field("n", "queue[1] LIKE '%!%'") == "t" {
-            return Some(waiter);
-        }
-        waiter.leave().await;
-        None
+        waiter.lag()
     })
     .await;
+    let listeners = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'leasehold waiting'";
+    until("its idle listener is closed", TTL, async || (server.sql(listeners) == "0").then_some(())).await;
+    let before = own.counters();
+    let mut waiter = own.waiter(&wanted).await.expect("queued");
+    assert_eq!(fixture.field("n", "queue[1] LIKE '%!%'"), "t", "no bell after a pause");
+    let after = own.counters();
+    assert_eq!((after.connects, after.listener_connects), (before.connects, before.listener_connects));
     let waiting = tokio::spawn(async move {
         while waiter.lag().is_none() {
             waiter.wait(&seen).await;
