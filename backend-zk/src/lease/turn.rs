@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use leasehold_backend_common::validate;
-use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant};
-use zookeeper_client::Stat;
+use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant, Mode};
+use zookeeper_client::{MultiReadResult, Stat};
 
 use crate::SCHEME;
 use crate::conn::pool::millis;
 use crate::conn::session::Session;
-use crate::core::{Occupant, Store};
+use crate::core::{Found, Occupant, Store};
 use crate::error::{Does, ERRORS, Failure, OrError, session_over};
 use crate::keys::Place;
 use crate::lease::acquire::{OP, Tried, around, granted};
 use crate::lease::decide::{Decision, Line};
+use crate::lease::mark::Role;
 use crate::lease::table::Entry;
 
 /// A write within this part of the ttl anchors a grant, which spares the hand-over a heartbeat.
@@ -79,12 +80,17 @@ impl Store {
         // Read first: a write proves the session only for nodes that are seen after it (I3).
         let anchor = session.anchor();
         let reading = async {
-            let (line, meta) = self.line_and_meta(entry, give_up).await?;
+            let (mut line, meta, own) = self.line_and_meta(entry, request.mode, give_up).await?;
             let is_current = meta.as_ref().is_some_and(|stat| stat.mzxid == entry.meta_zxid);
             // An outdated reader settles nobody (I2), and `hold` rejects it in its turn.
-            let admitted = match is_current {
-                true => self.admit(request, entry, line, give_up).await?,
-                false => (self.blocking(OP, request, (session, place), line, give_up).await?, entry.token),
+            let admitted = match own.filter(|own| own.role() == Role::Settled) {
+                // Whoever settled it saw only readers ahead of it.
+                Some(own) if is_current && !line.is_kept => {
+                    line.places.retain(|other| *other == place);
+                    (line, own.token)
+                }
+                _ if is_current => self.admit(request, entry, line, give_up).await?,
+                _ => (self.blocking(OP, request, (session, place), line, give_up).await?, entry.token),
             };
             Ok((admitted, meta, is_current))
         };
@@ -129,19 +135,32 @@ impl Store {
         failure.into_error(OP)
     }
 
-    /// The queue of the entry's name and the stat of `meta`, in one request.
-    async fn line_and_meta(&self, entry: &Entry, give_up: BootTime) -> Result<(Line, Option<Stat>), Failure> {
+    /// The queue of the entry's name, the stat of `meta` and a reader's own record, in one request.
+    async fn line_and_meta(
+        &self,
+        entry: &Entry,
+        mode: Mode,
+        give_up: BootTime,
+    ) -> Result<(Line, Option<Stat>, Option<Found>), Failure> {
         let client = entry.session.client()?;
         let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
         let reading = async {
             let mut reads = client.new_multi_reader();
             reads.add_get_children(&dir)?;
             reads.add_get_data(&meta)?;
-            reads.commit().await.and_then(around)
+            if mode == Mode::Shared {
+                reads.add_get_data(&entry.path)?;
+            }
+            let mut looks = reads.commit().await?;
+            let own = (looks.len() > 2).then(|| looks.remove(2));
+            around(looks).map(|(children, meta)| (Line::new(children), meta, own))
         };
         match self.link.call(OP, Does::Read, give_up, reading).await {
-            Ok((children, meta)) => Ok((Line::new(children), meta)),
-            Err(Failure::NoNode) => Ok((Line::default(), None)),
+            Ok((line, meta, Some(MultiReadResult::Data { data, stat }))) => {
+                Ok((line, meta, Some(Found::parse(OP, entry.place, &data, &stat)?)))
+            }
+            Ok((line, meta, _)) => Ok((line, meta, None)),
+            Err(Failure::NoNode) => Ok((Line::default(), None, None)),
             Err(failure) => Err(failure),
         }
     }

@@ -76,6 +76,19 @@ async fn a_chain_of_readers_has_one_token_between_those_of_the_writers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_another_has_settled_is_granted_by_one_read() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    let writer = grant(backend, "n", TTL).await;
+    let (first, second) = (queued(backend).await, queued(backend).await);
+    release(backend, &writer).await;
+    let token = granted(backend, &first).await.token;
+    let (calls, _) = backend.counters();
+    assert_eq!(granted(backend, &second).await.token, token);
+    assert_eq!(backend.counters().0 - calls, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn racing_readers_are_never_refused_and_overlap_with_one_token() {
     let fixture = Fixture::new().await;
     let rival = fixture.rival().await;
