@@ -37,7 +37,7 @@ use step::{Action, Blocker, Event, Subscription, WaitState};
 pub(crate) use step::{FIRST_WAIT, Role};
 
 /// How long a waiter stays for the removal of its queue entry.
-pub(crate) const LEAVE_LIMIT: Duration = Duration::from_millis(250);
+const LEAVE_LIMIT: Duration = Duration::from_millis(250);
 
 /// One wait of the user, which may consist of several acquires. They share a deadline, a backoff and an observer.
 pub(crate) struct Waiting<'a> {

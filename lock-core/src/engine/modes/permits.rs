@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::{join, try_join3};
+use futures_util::future::try_join3;
 
 use super::bundle::{Bundle, acquire_all, release_all};
 use super::turn::{Place, Turn};
@@ -127,8 +127,6 @@ struct State {
     read_at: Option<BootTime>,
     /// Whether it held the gate in its last attempt.
     was_first: bool,
-    /// Whether that attempt also read the limit before it chose permits.
-    is_limit_fresh: bool,
     /// The last refusal. It outlasts a change of the limit, which does not end the wait for the gate.
     refused: Option<Contention>,
     span: u32,
@@ -212,7 +210,6 @@ impl Emulated {
             return Ok(Attempt::Held(Contention { is_outdated: true, ..Contention::default() }));
         }
         let before: Vec<Mode> = queue.iter().flat_map(waiters).collect();
-        self.state.locked().is_limit_fresh = is_first && !is_recent;
         let largest_ahead = before.first().map_or(0, |first| first.permits_needed());
         if let Some(seen) = waiting.filter(|_| is_queued || !before.is_empty()) {
             return Ok(Attempt::Held(Contention { is_transient: false, largest_ahead, ..seen }));
@@ -290,15 +287,7 @@ impl Emulated {
         let refusal = match acquire_all(&**self.client.backend(), &context, &claims, request).await? {
             Ok(grant) => {
                 context.restart_timeouts(context.now());
-                // The next waiter need not wait for a read that only a change during this attempt can fail.
-                let is_likely = self.state.locked().is_limit_fresh && permits.span == permits.capacity;
-                let passing = async {
-                    if is_likely {
-                        self.place.pass_on(&self.client).await;
-                    }
-                };
-                let (is_current, ()) = join(self.is_current(request), passing).await;
-                let is_current = mutant!(LimitNotConfirmed) || is_current?;
+                let is_current = mutant!(LimitNotConfirmed) || self.is_current(request).await?;
                 // Under a lowered limit, two callers can each have found room for one more.
                 let has_room = !is_current || permits.span == permits.capacity || {
                     let seen = self.inspect_permits(permits.span).await?;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, Weak};
 use futures_util::future::BoxFuture;
 
 use super::REFRESH;
-use crate::engine::acquire::{LEAVE_LIMIT, Role, Waiting};
+use crate::engine::acquire::{Role, Waiting};
 use crate::types::sync::MutexExt;
 use crate::{AcquireError, BackendError, Effect, ErrorKind, Lease, LeaseClient, LeaseName, Settings, Wait};
 
@@ -39,15 +39,6 @@ impl Place {
         let Some(shared) = self.shared() else { return Ok(false) };
         let failure = shared.locked().failure.take();
         failure.map_or_else(|| Ok(holds(&shared)), Err)
-    }
-
-    /// Passes the gate on before the attempt has ended. If that is refused after all, the acquisition queues again.
-    pub(super) async fn pass_on(&self, client: &LeaseClient) {
-        let Some(shared) = self.shared() else { return };
-        let gate = shared.locked().gate.take();
-        if let Some(gate) = gate {
-            client.by(client.now() + LEAVE_LIMIT, Box::pin(gate.release_unused())).await;
-        }
     }
 
     /// A new waiter's part. It keeps the gate of the waiter that it replaces.
