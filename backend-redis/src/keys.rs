@@ -130,7 +130,7 @@ impl Keys {
         (format!("{}{tag}:l", self.prefix), format!("{}{tag}:c", self.prefix))
     }
 
-    /// The channel on which one client hears of its waiters' turns. `queue.lua` builds the same.
+    /// The channel on which one client hears of its waiters' turns. `notify.lua` builds the same.
     pub(crate) fn inbox(&self, client: &str) -> String {
         format!("{}{{?{client}}}:c", self.prefix)
     }

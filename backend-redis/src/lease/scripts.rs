@@ -11,13 +11,15 @@ pub(crate) const KEPT: &str = "1K--------------------------------";
 
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
 /// functions cost the server time where they are made. Each precedes those that it includes.
-const INCLUDES: [(&str, &str); 6] = [
+const INCLUDES: [(&str, &str); 8] = [
     ("--include grant.lua\n", include_str!("lua/grant.lua")),
     ("--include release.lua\n", include_str!("lua/release.lua")),
     ("--include readers.lua\n", include_str!("lua/readers.lua")),
     ("--include permits.lua\n", include_str!("lua/permits.lua")),
     ("--include common.lua\n", include_str!("lua/common.lua")),
     ("--include queue.lua\n", include_str!("lua/queue.lua")),
+    ("--include notify.lua\n", include_str!("lua/notify.lua")),
+    ("--include shown.lua\n", include_str!("lua/shown.lua")),
 ];
 
 /// How long a floor outlives its lease, unless it is collected. While it is there, tokens rise even if the server's clock

@@ -7,6 +7,7 @@ local written = ARGV[1]
 local queue = redis.pcall('GET', KEYS[4])
 if queue and redis.call('PTTL', KEYS[1]) == -2 then
 --include queue.lua
+  now_ms(clock)
   queue = read_queue(KEYS[4], queue)
   if queue ~= '' and string.sub(queue, 2, 9) ~= string.sub(written, 3, 10) then
     return {'held', entry_left(KEYS[4], queue, 1) or 1}
@@ -21,6 +22,7 @@ end
 local answer = grant(KEYS, written)
 if type(answer) == 'table' and answer[1] == 'held' then
 --include readers.lua
+--include shown.lua
   -- Not declared, so that an ordinary grant has no key more. It only names the holder.
   answer[2] = shown(string.sub(KEYS[1], 1, -2) .. 'r', answer[2])
 end

@@ -8,9 +8,10 @@ local ticket, terms, limit, ARGV = ARGV[1], ARGV[2], ARGV[3], {unpack(ARGV, 4)}
 --include queue.lua
 --include permits.lua
 
+now_ms(clock)
 local queue = read_queue(KEYS[4])
 local at = position(queue, ticket)
-local room, free, chosen, first, first_left = survey(string.sub(ARGV[1], 1, 34))
+local room, free, chosen = survey(string.sub(ARGV[1], 1, 34))
 if #chosen ~= count then
   if limit ~= '' then
     local stored = redis.call('HGET', KEYS[5], 'limit')
@@ -21,6 +22,7 @@ if #chosen ~= count then
   local owed, largest, least_left = waiters(KEYS[4], queue, at)
   owed = owed + spared
   if owed + count > room then
+    local _, _, _, first, first_left = survey()
     local record = first and redis.call('GET', permit(first, 'l')) or ''
     local floor = first and redis.call('GET', permit(first, 'f')) or ''
     return {'held', record, first_left == math.huge and -1 or first_left, floor, blocked_for(first_left, least_left), largest}
@@ -52,6 +54,7 @@ if at then
   -- A client that takes permits one by one waits for the queue's lease, whether or not a permit is free.
   local head = string.sub(queue, 2, 9)
   if head ~= '' and (not string.find(head, '^%u') or needed_by(KEYS[4], head) <= room) then
+--include notify.lua
     notify(KEYS[4], head)
   end
 end

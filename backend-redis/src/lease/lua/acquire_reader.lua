@@ -5,7 +5,7 @@
 local ticket, fingerprint, ARGV = ARGV[1], ARGV[2], {unpack(ARGV, 3)}
 --include grant.lua
 --include readers.lua
-local owner, time_ms = string.sub(ARGV[1], 3, 34), tonumber(string.sub(now, 1, 13))
+local owner, time_ms = string.sub(ARGV[1], 3, 34), string.sub(now, 1, 13) + 0
 local ends, text = time_ms + ARGV[2], ' ' .. fingerprint .. string.sub(ARGV[1], 56)
 
 -- Joins the holders that `refusal` shows, if they are readers. One that is listed only asks again, and passes any writer.
@@ -15,9 +15,13 @@ local function join(refusal, is_behind)
     return refusal
   end
 --include common.lua
+  if floor ~= '' and not is_token(floor) then
+    return {'bad', 'floor'}
+  end
   local token = is_token(string.sub(record, 36, 55)) and string.sub(record, 36, 55) or floor
   local left, pages, was_left = relist(KEYS[5], record, owner, ends, text, time_ms)
-  if not left or not is_token(token) or (ARGV[5] or '') >= token or (is_behind and not was_left) then
+  if not left or (ARGV[5] or '') >= token or (is_behind and not was_left) then
+--include shown.lua
     refusal[2] = shown(KEYS[5], record)
     return refusal
   end
@@ -25,7 +29,7 @@ local function join(refusal, is_behind)
   if namespace and not is_token(namespace) then
     return {'bad', 'namespace'}
   end
-  if not was_left and ((namespace and not after(namespace, now)) or (floor ~= '' and not after(floor, now))) then
+  if not was_left and (string.sub(namespace or '', 5) == LAST or string.sub(floor, 5) == LAST) then
     return {'exhausted', now}
   end
   write_readers(KEYS[1], KEYS[5], left, pages)
@@ -61,15 +65,18 @@ if not queue then
   return (enter('-'))
 end
 --include queue.lua
+now_ms(clock)
 queue = read_queue(KEYS[4], queue)
 local at, writer = position(queue, ticket), first_writer(KEYS[4], queue)
 local others = at and without(queue, at) or queue
+local record, floor = redis.call('GET', KEYS[1]) or '', redis.pcall('GET', KEYS[2])
 local answer, is_first
 if writer and (not at or writer < at) then
-  local record, floor = redis.call('GET', KEYS[1]) or '', redis.pcall('GET', KEYS[2])
   local left = redis.call('PTTL', KEYS[1])
   local blocked = (record == '' or is_shared(record)) and (entry_left(KEYS[4], queue, writer) or 1) or left
   answer = join({'held', record, left, type(floor) == 'string' and floor or '', blocked, 1}, true)
+elseif is_shared(record) and type(floor) == 'string' and floor ~= '' then
+  answer = join({'held', record, redis.call('PTTL', KEYS[1]), floor})
 else
   answer, is_first = enter(others == '' and '-' or '+')
 end
@@ -79,6 +86,7 @@ if answer[1] == 'granted' and at then
 end
 -- Earlier releases wake only the first waiter.
 if is_first and redis.pcall('DEL', beside(KEYS[4], 't')) ~= 1 then
+--include notify.lua
   notify_readers(KEYS[4], others, 1)
 end
 return answer

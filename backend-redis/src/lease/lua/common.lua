@@ -8,15 +8,16 @@ local function get(key)
 end
 
 -- Epochs have 11 bits, native parts 52.
+local LAST = '4503599627370495'
 local function is_token(text)
   return type(text) == 'string' and #text == 20 and not string.find(text, '%D')
-    and string.sub(text, 1, 4) < '2048' and string.sub(text, 5) <= '4503599627370495'
+    and string.sub(text, 1, 4) < '2048' and string.sub(text, 5) <= LAST
 end
 
 -- The token after `high`, not below the clock; nil when the epoch has none left.
 local function after(high, now)
   local native = string.sub(high, 5)
-  if native >= '4503599627370495' then
+  if native >= LAST then
     return nil
   end
   local next = string.format('%016.0f', tonumber(native) + 1)

@@ -37,6 +37,7 @@ if left >= 0 and left * 2 < tonumber(ARGV[4]) then
 end
 if string.sub(record, 35, 35) == '+' then
 --include queue.lua
+--include notify.lua
   notify_first(KEYS[1])
 end
 return token

@@ -4,7 +4,9 @@
 -- without an owner (34 bytes), floor's ttl in ms, note, shortest life of the note in ms, a space and the fingerprint of the only
 -- reader to end (empty for all); for a permit, the lease key of its semaphore's queue.
 --include queue.lua
+--include notify.lua
 --include readers.lua
+--include shown.lua
 
 local record = redis.call('GET', KEYS[1])
 if not record then

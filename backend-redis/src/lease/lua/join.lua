@@ -9,18 +9,6 @@ local function entry(ticket, left)
   return ';' .. ticket .. string.format('%013.0f', now_ms() + left)
 end
 
--- Copies the heartbeats into the text, which is all that clients of 4ac1830 read, and drops the dead entries.
-local function swept(queue)
-  local live = {}
-  for at = 1, #queue, 22 do
-    local left = entry_left(KEYS[2], queue, at)
-    if left then
-      live[#live + 1] = entry(string.sub(queue, at + 1, at + 8), left)
-    end
-  end
-  return table.concat(live)
-end
-
 local queue, longest = read_queue(KEYS[2]), 22 * 4096
 local at, is_changed = position(queue, ARGV[1]), false
 local has_heartbeat = not redis.pcall('SET', heartbeat(KEYS[2], ARGV[1]), ARGV[3], 'PX', ARGV[2]).err
@@ -34,7 +22,13 @@ elseif at or #queue >= longest then
   local left = plausible(redis.pcall('PTTL', last_sweep))
   if not left or ${ENTRY_TTL_MS} - left >= ARGV[2] / 6 then
     redis.pcall('SET', last_sweep, '', 'PX', '${ENTRY_TTL_MS}')
-    queue, is_changed = swept(queue), true
+    -- Copies the heartbeats into the text, which is all that clients of 4ac1830 read, and drops the dead entries.
+    local live = {}
+    for other = 1, #queue, 22 do
+      left = entry_left(KEYS[2], queue, other)
+      live[#live + 1] = left and entry(string.sub(queue, other + 1, other + 8), left)
+    end
+    queue, is_changed = table.concat(live), true
     at = position(queue, ARGV[1])
   end
 end

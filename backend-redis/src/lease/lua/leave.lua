@@ -2,6 +2,7 @@
 -- KEYS: lease, queue.
 -- ARGV: its ticket, then those that it would have in other modes.
 --include queue.lua
+--include notify.lua
 
 local queue, ticket, at = read_queue(KEYS[2]), ARGV[1], nil
 for _, candidate in ipairs(ARGV) do

@@ -7,6 +7,7 @@
 --include common.lua
 --include queue.lua
 --include readers.lua
+--include shown.lua
 
 local namespace = get(KEYS[1])
 local out = {type(namespace) == 'string' and namespace or ''}

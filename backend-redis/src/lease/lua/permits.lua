@@ -1,26 +1,24 @@
 -- A semaphore, by the terms of one request: the numbers of `Permits`, and what its permits' keys begin with. Those keys are not
 -- declared, since there may be thousands. Follows queue.lua.
 local count, capacity, usable, span, spared, permit_prefix = string.match(terms, '^(%d+) (%d+) (%d+) (%d+) (%d+) (.*)')
-count, capacity, usable, spared = tonumber(count), tonumber(capacity), tonumber(usable), tonumber(spared)
+count, capacity, usable, spared = count + 0, capacity + 0, usable + 0, spared + 0
 
 local function permit(index, what)
-  return permit_prefix .. index .. '}:' .. what
+  return string.format('%s%d}:%s', permit_prefix, index, what)
 end
 
--- How many permits could be granted, the free ones, those of `owner`, and the taken one that expires first with its time left.
+-- How many permits could be granted, the free ones, and those of `owner`. Without an owner, also the taken one that expires
+-- first, with its time left.
 local function survey(owner)
   local free, own, taken, first, first_left = {}, {}, 0, nil, math.huge
   for index = 0, span - 1 do
-    local key = permit(index, 'l')
-    local left = redis.call('PTTL', key)
-    if left ~= -2 then
+    local found = redis.call(owner and 'GET' or 'PTTL', permit(index, 'l'))
+    if found and found ~= -2 then
       taken = taken + 1
-      left = left < 0 and math.huge or left
-      if not first or left < first_left then
-        first, first_left = index, left
-      end
-      if owner and redis.call('GETRANGE', key, '0', '33') == owner then
-        own[#own + 1] = index
+      if owner then
+        own[#own + 1] = string.sub(found, 1, 34) == owner and index or nil
+      elseif not first or (found >= 0 and found < first_left) then
+        first, first_left = index, found < 0 and math.huge or found
       end
     elseif index < usable then
       free[#free + 1] = index
@@ -36,7 +34,8 @@ end
 
 -- The waiters before the position `stop`, of whom the holder of the queue's lease is the first. Returns how many permits are owed
 -- to them, the most that one needs, the least time left of one, and their tickets by the permits that are owed up to them.
-local function waiters(key, queue, stop)
+-- Stops once `enough` are owed.
+local function waiters(key, queue, stop, enough)
   local owed, largest, least_left, tickets = 0, 0, math.huge, {}
   local function add(ticket, needed, left)
     largest, least_left = math.max(largest, needed), math.min(least_left, left < 0 and math.huge or left)
@@ -49,7 +48,7 @@ local function waiters(key, queue, stop)
   if gate then
     add(nil, tonumber(string.match(gate, '"leasehold%.permits":"(%d+)"') or 1), redis.call('PTTL', beside(key, 'l')))
   end
-  while at and at < (stop or #queue) do
+  while at and at < (stop or #queue) and not (enough and owed >= enough) do
     local ticket, left = string.sub(queue, at + 1, at + 8), is_live(key, queue, at)
     if left then
       add(ticket, needed_by(key, ticket), left)

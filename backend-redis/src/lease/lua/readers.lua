@@ -19,25 +19,29 @@ end
 -- Returns nil if the list is lost.
 local function relist(key, record, owner, ends, text, time_ms, is_new)
   local group, id, pages, was_left = string.sub(record, 3, 34), owner, {}, nil
+  -- The digits stay beside each expiry, since printing a number is slow.
+  local digits = ends > 0 and string.format('%.0f', ends)
   for depth = 2, 0, -1 do
-    local path, kept, latest = string.sub(owner, 1, depth), {}, ends
-    local page = is_new and '' or redis.call('HGET', key, group .. path)
+    local path = string.sub(owner, 1, depth)
+    local field, kept, own_digits = group .. path, {}, digits
+    local page = is_new and '' or redis.call('HGET', key, field)
     if not page and depth == 0 then
       return nil
     end
-    for line, other, expiry, rest in string.gmatch(page or '', LINE) do
-      expiry = tonumber(expiry)
+    for line, other, written, rest in string.gmatch(page or '', LINE) do
+      local expiry = written + 0
       if expiry > time_ms and other == owner then
         was_left, text = expiry - time_ms, rest
       elseif expiry > time_ms and other ~= id then
-        kept[#kept + 1], latest = line, math.max(latest, expiry)
+        kept[#kept + 1] = line
+        if expiry > ends then
+          ends, digits = expiry, written
+        end
       end
     end
-    if ends > 0 then
-      kept[#kept + 1] = string.format('\n%s %.0f', id, ends) .. text
-    end
-    pages[5 - 2 * depth], pages[6 - 2 * depth] = group .. path, table.concat(kept)
-    id, ends, text = path, latest, ''
+    kept[#kept + 1] = own_digits and '\n' .. id .. ' ' .. own_digits .. text or nil
+    pages[5 - 2 * depth], pages[6 - 2 * depth] = field, table.concat(kept)
+    id, text = path, ''
   end
   return ends - time_ms, pages, was_left
 end
@@ -57,52 +61,4 @@ local function renew_reader(lease, key, record, owner, ttl, time_ms)
     write_readers(lease, key, left, pages)
   end
   return was_left
-end
-
--- A login without HGET, which only takes exclusive leases, sees the readers as one holder.
-local function lines_of(key, record, path)
-  local page = redis.pcall('HGET', key, string.sub(record, 3, 34) .. path)
-  return string.gmatch(type(page) == 'string' and page or '', LINE)
-end
-
--- A reader in the form of a record, for clients to read.
-local function as_record(record, owner, text)
-  return '1H' .. owner .. string.sub(record, 35, 55) .. string.sub(text, 10) .. ' '
-end
-
--- The holder that others are told of, with the record's time left. Among readers it is the longest, or nobody if only the
--- line `000` is live.
-local function shown(key, record)
-  local id, text, latest, clock = '', '', 0, nil
-  while is_shared(record) and #id < 32 do
-    local path = id
-    latest = 0
-    for _, other, expiry, rest in lines_of(key, record, path) do
-      if other == '000' then
-        clock = redis.call('TIME')
-      elseif tonumber(expiry) > latest then
-        id, latest, text = other, tonumber(expiry), rest
-      end
-    end
-    if #id <= #path then
-      break
-    end
-  end
-  if clock and latest <= clock[1] * 1000 + math.floor(clock[2] / 1000) then
-    return '${KEPT}' .. string.sub(record, 35, 68)
-  end
-  return #id == 32 and as_record(record, id, text) or record
-end
-
--- Owner, time left and text of each live reader.
-local function all_readers(key, record, time_ms, path, found)
-  for _, id, expiry, text in lines_of(key, record, path) do
-    local left = expiry - time_ms
-    if left > 0 and #id == 32 then
-      found[#found + 1] = {id, left, text}
-    elseif left > 0 and #id > #path then
-      all_readers(key, record, time_ms, id, found)
-    end
-  end
-  return found
 end

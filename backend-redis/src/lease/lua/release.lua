@@ -11,6 +11,7 @@ end
 if string.sub(start, 1, 34) == string.sub(ARGV[1], 1, 34) then
   redis.call('DEL', KEYS[1])
 --include queue.lua
+--include notify.lua
   notify_first(KEYS[1])
   return 1
 end

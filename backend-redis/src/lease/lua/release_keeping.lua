@@ -16,6 +16,7 @@ if string.sub(record, 1, 34) == ARGV[1] then
     redis.call('PEXPIRE', KEYS[2], ARGV[4])
   end
 --include queue.lua
+--include notify.lua
   notify_first(KEYS[1])
   if ARGV[5] then
     notify_first(ARGV[5])

@@ -11,13 +11,15 @@ if not queue then
   return answer
 end
 --include queue.lua
+--include notify.lua
 queue = read_queue(KEYS[2], queue)
 local ticket = string.sub(queue, 2, 9)
 if terms and #queue > 22 then
 --include permits.lua
   -- Those before it were woken when their permits became free.
-  local _, _, _, tickets = waiters(KEYS[2], queue)
-  ticket = tickets[(survey())] or ticket
+  local room = survey()
+  local _, _, _, tickets = waiters(KEYS[2], queue, nil, room)
+  ticket = tickets[room] or ticket
 end
 if ticket ~= '' then
   notify(KEYS[2], ticket)

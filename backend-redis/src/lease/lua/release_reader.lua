@@ -32,6 +32,7 @@ end
 -- A waiter also has to learn of an expiry that now precedes its next refresh, unless the difference is slight.
 if string.sub(record, 35, 35) == '+' and (left <= 0 or (left < ${ENTRY_TTL_MS} / 3 and was_left - left > 100)) then
 --include queue.lua
+--include notify.lua
   notify_first(KEYS[1])
 end
 return 1
