@@ -15,7 +15,8 @@
 //!    it has just released the name. A try skips the queue, and makes one attempt. Readers skip it too, so that they enter
 //!    together, and a caller for permits enters it only after a refusal.
 //! 2. **Subscribe, then attempt, then wait**, so that no release is missed (I9). After a
-//!    [recent wait](super::waited) for the name, the client subscribes before its first attempt.
+//!    [recent wait](super::waited) for the name, the client subscribes before its first attempt. Then, and for a
+//!    reader, a queue that reports the name as blocked replaces that attempt.
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
 //! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. Denials count as one
@@ -290,7 +291,7 @@ impl WaitState {
             }
             (Action::Yield(_), Event::Done) if is_first_round => self.first_request(now),
             (_, Event::Subscribed { is_blocked: true })
-                if is_first_round && now + FIRST_WAIT < self.deadline() =>
+                if self.trusts_queue() && now + FIRST_WAIT < self.deadline() =>
             {
                 Action::Wait(now + FIRST_WAIT)
             }
@@ -307,7 +308,10 @@ impl WaitState {
                 Action::Attempt
             }
             (_, Event::Woken { lag }) => self.after_wait(lag, now),
-            (Action::Wait(_), Event::Done) if is_first_round => self.after_wait(None, now),
+            // Nothing has refused this waiter yet.
+            (Action::Wait(_), Event::Done) if self.acquire.subscription == Subscription::None => {
+                self.after_wait(None, now)
+            }
             (Action::Enter(_) | Action::Wait(_), Event::Done) if self.acquire.hindered.is_none() => {
                 Action::TimeOut
             }
@@ -329,6 +333,13 @@ impl WaitState {
             true => Action::Subscribe(self.deadline()),
             false => Action::Attempt,
         }
+    }
+
+    /// Whether the queue's answer can replace the attempt after a subscription. Readers are often admitted at once, so
+    /// their next acquire begins with a refusal even on a busy name.
+    fn trusts_queue(&self) -> bool {
+        let Progress { role, was_refused, needs_refusal, hindered, .. } = self.acquire;
+        !was_refused || (role == Role::Reader && !needs_refusal && hindered.is_none())
     }
 
     fn after_wait(&mut self, lag: Option<Duration>, now: BootTime) -> Action {
@@ -479,6 +490,16 @@ mod tests {
             (51, Granted, Grant { lag: Some(Duration::from_millis(47)), waited_until: Some(at(50)) }),
         ];
         expect(&mut attempting(Role::Lock, None), &steps);
+    }
+
+    #[test]
+    fn a_refused_reader_waits_if_the_queue_blocks_it() {
+        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        let blocked = Subscribed { is_blocked: true };
+        let steps = [subscribing, (2, blocked, Action::Wait(at(502))), (502, Done, Attempt)];
+        expect(&mut attempting(Role::Reader, None), &steps);
+        // A timeout has to name the holder.
+        expect(&mut attempting(Role::Reader, None), &[subscribing, (9_600, blocked, Attempt)]);
     }
 
     #[test]
