@@ -18,10 +18,12 @@ Usage: leasehold-bench [OPTIONS] [STORE...]
        leasehold-bench --peers [--chart | --primitives] [OPTIONS] [STORE...]
        leasehold-bench --primitives | --contention | --scale [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
+       leasehold-bench [--json] [--check] names [STORE...]
 
 postgres-budget, in place of a store: 100 waiters on a stock server, and the round trips of an empty job
 Stores: memory, sqlite, redis, etcd, zk, postgres (all when none is named)
-mysql: with --peers only, MariaDB beside Spring's JdbcLockRegistry
+mysql: MariaDB, only with names, or with --peers beside Spring's JdbcLockRegistry
+names: list and gc after 10,000 and 100,000 single-use names, and Redis's memory
 etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with each COUNT
 zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
 
@@ -59,6 +61,7 @@ struct Options {
     primitives: bool,
     contention: bool,
     scale: bool,
+    names: bool,
     quick: bool,
     ratios: bool,
     json: bool,
@@ -82,6 +85,7 @@ fn options() -> Result<Options, String> {
             "--check" => options.check = true,
             store if STORES.iter().any(|(name, _)| *name == store) => options.stores.push(arg),
             peers::MYSQL => options.stores.push(arg),
+            "names" => options.names = true,
             "etcd-held" => options.etcd_held = Some(Vec::new()),
             count => match (&mut options.etcd_held, count.parse()) {
                 (Some(counts), Ok(count @ 1..)) => counts.push(count),
@@ -89,8 +93,15 @@ fn options() -> Result<Options, String> {
             },
         }
     }
-    let lacks_peers = !options.peers && options.stores.iter().any(|store| store == peers::MYSQL);
-    if lacks_peers || (options.chart && options.primitives) { Err(USAGE.to_owned()) } else { Ok(options) }
+    let is_measured = |store: &String| match options.names {
+        true => peers::names::STORES.contains(&store.as_str()),
+        false => options.peers || store != peers::MYSQL,
+    };
+    if !options.stores.iter().all(is_measured) || (options.chart && options.primitives) {
+        Err(USAGE.to_owned())
+    } else {
+        Ok(options)
+    }
 }
 
 fn measure(options: &Options) -> Result<Report, Failure> {
@@ -100,6 +111,14 @@ fn measure(options: &Options) -> Result<Report, Failure> {
     let mut report = Report::default();
     if let Some(counts) = &options.etcd_held {
         etcd_held::measure(&mut report, if counts.is_empty() { &etcd_held::COUNTS } else { counts })?;
+        return Ok(report);
+    }
+    if options.names {
+        leasehold_bench::alloc::pause(true);
+        for store in peers::names::STORES.into_iter().filter(|store| is_wanted(store)) {
+            eprintln!("{store} ...");
+            peers::names::measure(&mut report, store).map_err(|e| format!("{store}: {e}"))?;
+        }
         return Ok(report);
     }
     if options.peers || options.primitives || options.contention || options.scale {

@@ -6,6 +6,7 @@ pub mod chart;
 pub mod contention;
 mod driver;
 mod fleet;
+pub mod names;
 pub mod primitives;
 mod queue;
 pub mod scale;
