@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
-use futures_util::future::try_join3;
+use futures_util::future::try_join;
 
 use super::bundle::{Bundle, acquire_all, release_all};
 use super::turn::{Place, Turn};
@@ -192,12 +192,6 @@ impl Emulated {
             let seen = (!is_first).then(|| self.client.backend().inspect(&request.name));
             futures_util::future::OptionFuture::from(seen).await.transpose()
         };
-        // The whole queue waits for these two reads, so they share a round trip.
-        let reads_both = is_first && !is_recent && likely.is_none();
-        let inspecting = async {
-            let seen = reads_both.then(|| self.inspect_permits(permits.span));
-            futures_util::future::OptionFuture::from(seen).await.transpose()
-        };
         // Spare permits are for new callers. One that had to wait goes through the gate, unless nobody else waits.
         let is_queued = self.place.has_waiter();
         let waiting = refused.filter(|seen| !is_first && (is_queued || !seen.is_transient));
@@ -205,7 +199,7 @@ impl Emulated {
         if let (Some(seen), true) = (&waiting, is_queued && is_recent) {
             return Ok(Attempt::Held(Contention { is_transient: false, ..seen.clone() }));
         }
-        let (is_current, queue, inspected) = try_join3(reading, queue, inspecting).await?;
+        let (is_current, queue) = try_join(reading, queue).await?;
         if !is_current {
             return Ok(Attempt::Held(Contention { is_outdated: true, ..Contention::default() }));
         }
@@ -225,7 +219,7 @@ impl Emulated {
         let is_plain = permits.count == 1 && permits.capacity == permits.span;
         let likely = likely
             .filter(|index| is_plain && *index < permits.usable && (*index == 0 || !self.prefers_first));
-        let attempt = self.choose_and_take(request, &before, likely, inspected).await?;
+        let attempt = self.choose_and_take(request, &before, likely).await?;
         Ok(match attempt {
             Attempt::Held(seen) => Attempt::Held(Contention { largest_ahead, ..seen }),
             granted => granted,
@@ -237,17 +231,13 @@ impl Emulated {
         request: &AcquireRequest,
         before: &[Mode],
         mut likely: Option<u32>,
-        mut inspected: Option<Vec<Inspection>>,
     ) -> Result<Attempt, BackendError> {
         let (permits, mut reserved, mut last) = (permits_of(request), Vec::new(), Contention::default());
         for round in 0..ROUNDS_MAX {
             let mut chosen = Vec::from_iter(likely.take());
             let is_guess = !chosen.is_empty();
             if !is_guess {
-                let seen = match inspected.take() {
-                    Some(seen) => seen,
-                    None => self.inspect_permits(permits.span).await?,
-                };
+                let seen = self.inspect_permits(permits.span).await?;
                 let is_taken =
                     |(index, permit): (u32, &Inspection)| permit.is_taken() || reserved.contains(&index);
                 let taken: Vec<bool> = (0..).zip(&seen).map(is_taken).collect();
