@@ -39,8 +39,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const ROOMY_FOR: Duration = Duration::from_secs(5);
 /// A shorter wait does not watch its own node, which saves two requests per grant under contention.
 const OWN_WATCH_AFTER: Duration = Duration::from_millis(500);
-/// For how long a reader leaves the start of its group to the reader ahead of it, which may be slow or dead.
-const FOLLOW_FOR: Duration = Duration::from_millis(50);
 
 /// Completes when a node has changed.
 type Watch = BoxFuture<'static, ()>;
@@ -61,8 +59,6 @@ pub(crate) struct ZkWaiter {
     place: Option<Place>,
     /// The nodes that could block the place when it was made, which spares the first wait a list.
     line: Option<Line>,
-    /// Whether a reader was directly ahead of this one in `line`.
-    follows: bool,
     /// On the node before ours.
     watching: Option<Watch>,
     /// On our own node. It is kept while the line moves up, so that it adds no round trip to a hand-over.
@@ -85,7 +81,6 @@ impl ZkWaiter {
             request,
             place: None,
             line: None,
-            follows: false,
             watching: None,
             own: None,
             poll,
@@ -117,10 +112,8 @@ impl ZkWaiter {
         if let Some((entry, line)) = self.store.table.entry(tag, name).zip(self.line.take()) {
             let (own, give_up) =
                 ((&*entry.session, entry.place), self.store.link.give_up(entry.session.granted));
-            let ahead = line.places.iter().copied().take_while(|place| *place != entry.place).last();
             // After a failure, the first wait lists the queue again.
             self.line = self.store.blocking(OP, &self.request, own, line, give_up).await.ok();
-            self.follows = self.line.as_ref().zip(ahead).is_some_and(|(line, it)| !line.places.contains(&it));
         }
         Ok(if self.place.is_some() { Stand::Queued } else { Stand::Polling })
     }
@@ -171,17 +164,6 @@ impl ZkWaiter {
                 return Ok(());
             };
             let client = entry.session.client()?;
-            // If the writer's end woke all its readers, all would write to start their group, and all but one in vain.
-            if std::mem::take(&mut self.follows) {
-                let link = &self.store.link;
-                let asking = async { client.check_and_watch_stat(&entry.path).await };
-                let (stat, watcher) = link.call(OP, Does::Read, give_up, asking).await?;
-                if stat.is_none_or(|stat| stat.version != 0)
-                    || link.context.timeout_at(link.now() + FOLLOW_FOR, watcher.changed()).await.is_some()
-                {
-                    return Ok(());
-                }
-            }
             let path = format!("{}/{before}", self.store.keys.dir(name));
             // A watch of its children signals only its deletion, and not that a reader has settled.
             let asking = async { client.list_and_watch_children(&path).await };

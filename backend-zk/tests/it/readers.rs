@@ -188,21 +188,6 @@ async fn a_conversion_admits_the_waiting_reader_with_the_writers_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_behind_one_that_never_asks_again_is_still_woken() {
-    let fixture = Fixture::new().await;
-    let backend = &fixture.backend;
-    let writer = grant(backend, "n", TTL).await;
-    let seen = refusal(backend, "n", TTL).await;
-    queued(backend).await;
-    let request = shared();
-    let mut waiter = backend.waiter(&request).await.expect("a waiter");
-    release(backend, &writer).await;
-    waiter.wait(&seen).await;
-    assert_eq!(waiter.lag(), Some(Duration::ZERO), "it did not wait for the writer's ttl");
-    assert!(granted(backend, &request).await.token > writer.token);
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_writer_with_a_readers_metadata_is_still_exclusive() {
     let fixture = Fixture::new().await;
     let copied = HolderInfo::new("writer", [("leasehold.shared", "1")]).expect("legal");
