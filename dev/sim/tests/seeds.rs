@@ -103,9 +103,14 @@ fn permits_keep_their_order_beside_released_clients_and_changed_limits() {
 
 #[test]
 fn emulated_permits_keep_their_order() {
-    for seed in [32_842, 34_969, 52_517, 63_340] {
+    for seed in [32_842, 34_969, 52_517, 63_340, 74_826, 80_278, 90_188] {
         passes(Scenario::Waiting, seed..seed + 1);
     }
+}
+
+#[test]
+fn a_change_of_a_limit_outlasts_a_series_of_others() {
+    passes(Scenario::WaitingRecords, 3_810..3_811);
 }
 
 #[test]

@@ -246,14 +246,17 @@ impl LimitRecord {
         Ok(false)
     }
 
+    fn guard_settings(&self) -> Settings {
+        readers::internal(&self.client, &Settings::new().ttl(Duration::MAX))
+    }
+
     /// Runs `change` on the current record under the guard. None if another client holds that.
     #[allow(clippy::future_not_send)] // Send whenever `change` is
     async fn guarded<T>(
         &self,
         change: impl AsyncFnOnce(&Lease, Option<Limit>) -> Result<T, Error>,
     ) -> Result<Option<T>, Error> {
-        let ttl = Settings::new().ttl(Duration::MAX);
-        let settings = readers::internal(&self.client, &ttl);
+        let settings = self.guard_settings();
         let TryAcquire::Granted(guard) = Waiting::try_internal(&self.client, &self.name, &settings).await?
         else {
             return Ok(None);
@@ -399,7 +402,8 @@ impl LimitRecord {
 
     /// Replaces the record by what `change` makes of it.
     async fn update(&self, change: impl Fn(Option<Limit>) -> Option<Limit> + Sync) -> Result<(), Error> {
-        let give_up = self.client.now() + self.client.0.operation_timeout;
+        // It outlasts a dead client's guard, and a series of other changes.
+        let give_up = self.client.now() + self.guard_settings().ttl + self.client.0.operation_timeout;
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         let write = async |guard: &Lease, old: Option<Limit>| match change(old) {
             Some(new) => self.write(guard, self.write_key(guard, LAST_SET, new).await?).await.map(drop),
