@@ -498,6 +498,21 @@ impl Liveness<'_> {
         Ok(())
     }
 
+    /// Whether `caller` cannot see that `waiter` needs several permits, and so counts one.
+    fn is_undercounted(&self, waiter: &Request, caller: &Request) -> bool {
+        let waits =
+            |it: &Request| !it.is_try() && caller.began < it.waited_until() + self.bounds.round_trip * 4;
+        if waiter.permits == 1 || !waits(waiter) {
+            return false;
+        }
+        if waiter.is_native && self.bounds.grants_permits {
+            return !caller.is_native;
+        }
+        // An emulating waiter states its need only once it holds the gate.
+        let placed = self.contends_from(waiter) + self.bounds.handover;
+        self.rivals(waiter).any(|it| it.id != caller.id && it.began < placed && waits(it))
+    }
+
     /// Permits go to waiters in the order of their arrival.
     fn permit_order(&self, waiter: &Request) -> Checked {
         let waits = self.contends_from(waiter) + self.bounds.handover..waiter.waited_until();
@@ -510,10 +525,10 @@ impl Liveness<'_> {
                 continue;
             }
             let is_outside = later.wait != NEVER || later.served < later.began + self.bounds.cleanup;
-            // A released client counts one permit for each entry, until it is in the queue itself.
-            let is_undercounted =
-                self.bounds.grants_permits && waiter.is_native && waiter.permits > 1 && !later.is_native;
-            if is_undercounted && is_outside {
+            // A store that grants permits also gives a spare one to a waiter. A gate does not.
+            let is_admitted = later.is_native && self.bounds.grants_permits;
+            let mut ahead = self.rivals(waiter).filter(|it| it.began < waits.start).chain([waiter]);
+            if (is_outside || is_admitted) && ahead.any(|it| self.is_undercounted(it, later)) {
                 continue;
             }
             Counts::add("checked: order of two permits");
@@ -527,8 +542,6 @@ impl Liveness<'_> {
             // A limit that is lowered after the grant can take away what was kept for the waiter.
             let granted = later.began.max(until.saturating_sub(self.bounds.cleanup));
             let is_lowered = limits(self.history, waiter, granted, due).windows(2).any(|it| it[0] > it[1]);
-            // A store that grants permits also gives a spare one to a waiter. A gate does not.
-            let is_admitted = later.is_native && self.bounds.grants_permits;
             let is_spare = (waiter.waited_until() < due || is_lowered) && (is_outside || is_admitted);
             // After a lowered limit, a caller updates the limit's record between its grant and its work. It has its
             // permits meanwhile, so both must fit.
