@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendContext, BackendError, BootTime, Lease, LeaseBackend, LeaseClient, LeaseName, ManualClock,
-    Watchdog,
+    BackendContext, BackendError, Backoff, BootTime, Lease, LeaseBackend, LeaseClient, LeaseName,
+    ManualClock, Watchdog,
 };
 use leasehold_fault_proxy::{Direction, Framing, Proxy};
 
@@ -35,6 +35,8 @@ pub(crate) struct Site {
     /// Those of the clients, which backends may use until the case ends.
     watchdogs: RefCell<Vec<Watchdog>>,
     pub(crate) sizes: Sizes,
+    /// Why the last [patient client](Link::patient_client) had to try again.
+    pub(crate) refusal: Cell<Option<String>>,
 }
 
 impl Site {
@@ -61,7 +63,15 @@ impl Site {
                 Sizes::of(backend.profile())
             }
         };
-        let site = Site { bench, harness, clock, watchdog, watchdogs: RefCell::default(), sizes };
+        let site = Site {
+            bench,
+            harness,
+            clock,
+            watchdog,
+            watchdogs: RefCell::default(),
+            sizes,
+            refusal: Cell::default(),
+        };
         tokio::select! {
             biased;
             result = body(&site) => result,
@@ -158,9 +168,10 @@ async fn patiently<T>(
     context: &BackendContext,
     connect: impl AsyncFn() -> Result<T, BackendError>,
 ) -> Result<T, BackendError> {
+    let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
     loop {
         match connect().await {
-            Err(error) if error.is_outage() => context.sleep(Duration::from_secs(1)).await,
+            Err(error) if error.is_outage() => context.sleep(backoff.next_jittered()).await,
             connected => return connected,
         }
     }
@@ -211,7 +222,8 @@ impl Link<'_> {
     /// As [`Link::client`], but tries again while the server is full or busy, as the CLI does.
     pub(crate) async fn patient_client(&self) -> Result<LeaseClient, Failed> {
         let watchdog = self.site.new_watchdog()?;
-        Ok(patiently(&self.site.context(), async || self.connect(&watchdog).await).await?)
+        let note = |error: &BackendError| self.site.refusal.set(Some(error.to_string()));
+        Ok(patiently(&self.site.context(), async || self.connect(&watchdog).await.inspect_err(note)).await?)
     }
 
     async fn connect(&self, watchdog: &Watchdog) -> Result<LeaseClient, BackendError> {

@@ -1,5 +1,6 @@
 //! Many clients on a server with a connection limit.
 
+use std::cell::Cell;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
@@ -32,10 +33,11 @@ pub(crate) async fn waiting_clients_leave_room(bench: Bench) -> Result<(), Faile
             leases.push(holder.lock(name).try_acquire().await?);
         }
         let bystander = holder.lock(site.name()).try_acquire().await?;
-        let arrived = Barrier::new(site.sizes.waiting_clients + 1);
+        let (arrived, connected) = (Barrier::new(site.sizes.waiting_clients + 1), Cell::new(0));
         let waiter = async |nth: usize| {
             let (name, is_taken) = &names[nth % count];
             let client = arrive(site, &link, nth).await?;
+            connected.set(connected.get() + 1);
             let ((), ()) = tokio::try_join!(take_a_turn(&client, name, is_taken), async {
                 arrived.wait().await;
                 Ok(())
@@ -44,7 +46,10 @@ pub(crate) async fn waiting_clients_leave_room(bench: Bench) -> Result<(), Faile
             Ok::<_, Failed>(())
         };
         let holding = async {
-            site.within("all waiters connect", HOLD * 2, async { Ok(arrived.wait().await) }).await?;
+            if site.context().timeout(HOLD * 2, arrived.wait()).await.is_none() {
+                let (connected, refusal) = (connected.get(), site.refusal.take().unwrap_or_default());
+                return Err(Failed::timing(format!("only {connected} waiters connected in time: {refusal}")));
+            }
             has_room(site, &link, &leases).await?;
             for (lease, (_, is_taken)) in leases.into_iter().zip(&names) {
                 give_way(lease, is_taken).await?;
