@@ -109,6 +109,13 @@ fn emulated_permits_keep_their_order() {
 }
 
 #[test]
+fn two_readers_on_a_slow_link_do_not_keep_closing_their_group() {
+    for seed in [8_560, 16_007] {
+        passes(Scenario::WaitingRecords, seed..seed + 1);
+    }
+}
+
+#[test]
 fn a_change_of_a_limit_outlasts_a_series_of_others() {
     passes(Scenario::WaitingRecords, 3_810..3_811);
 }

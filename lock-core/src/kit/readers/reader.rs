@@ -26,6 +26,9 @@ const ROUNDS_MAX: u32 = 32;
 /// How long one attempt waits for a state that only other readers cause. Its pauses double from the minimum.
 const PATIENCE: Duration = Duration::from_millis(250);
 const PAUSE_MIN: Duration = Duration::from_micros(500);
+/// On a slow link it waits for so many rounds instead, which outlast another reader's attempt to close the group. If it gave
+/// up earlier, it would close the group in turn, and the two could keep refusing each other.
+const PATIENT_ROUNDS: u32 = 4;
 
 /// What a reader may assume about those who wait for the name. Of all readers, only the gate's holder joins the name's
 /// queue, so its other entries are writers.
@@ -295,12 +298,13 @@ impl Reader {
 
     async fn attempt(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         // A group that stays closed has a reader that slipped past a client of an earlier release.
-        let patience = if self.state.locked().closed.is_some() { Duration::ZERO } else { PATIENCE };
+        let stays_closed = self.state.locked().closed.is_some();
+        let (patience, rounds) = if stays_closed { (Duration::ZERO, 1) } else { (PATIENCE, PATIENT_ROUNDS) };
         let patient_until = self.now() + patience.min(request.store_ttl / 4);
         let mut pause = PAUSE_MIN;
         let mut last = Contention::default();
         for _ in 0..ROUNDS_MAX {
-            let is_patient = pause == PAUSE_MIN || self.now() < patient_until;
+            let is_patient = pause < PAUSE_MIN * (1 << rounds) || self.now() < patient_until;
             match self.round(request, is_patient).await? {
                 Round::Again => {}
                 Round::Ended(Attempt::Held(seen)) if seen.is_transient => {
