@@ -141,6 +141,15 @@ impl LeaseAdmin for PostgresBackend {
         crate::lease::upkeep::collect_all(&self.store).await
     }
 
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        const OP: &str = "count";
+        let (store, limit) = (&self.store, i64::try_from(enough).unwrap_or(i64::MAX));
+        let query = || store.statements.count_names.query().bind(limit);
+        let rows = store.call(OP, Does::Read, query).await?;
+        let row = rows.first().ok_or_else(|| strange(OP, Does::Read))?;
+        Ok(Some(get::<i64>(OP, row, "names")?.unsigned_abs()))
+    }
+
     /// Needs `DELETE` on the table `fence`, which [`rights_sql`](crate::rights_sql) does not grant.
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         const OP: &str = "forget_fenced";

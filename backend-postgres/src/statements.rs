@@ -154,8 +154,9 @@ macro_rules! statements {
 const QUEUED: [&str; 2] = ["join_pooled", "leave"];
 
 /// Statements on rows of either table: they have the same columns.
-const SHARED: [&str; 12] = [
+const SHARED: [&str; 13] = [
     "arm",
+    "count_names",
     "look",
     "list",
     "join",
@@ -177,6 +178,7 @@ statements! {
     await_permits = "sql/await_permits.sql",
     collect = "sql/collect.sql",
     convert = "sql/convert.sql",
+    count_names = "sql/count_names.sql",
     create_rows = "sql/create_rows.sql",
     extend = "sql/extend.sql",
     fence_advance = "sql/fence_advance.sql",

@@ -37,6 +37,8 @@ use crate::listing::Listing;
 const NOTE_LIFE_MIN: std::time::Duration = std::time::Duration::from_secs(60);
 /// Slots of a cluster that are written at a time.
 const SLOTS_AT_ONCE: usize = 64;
+/// A count takes at most one step of a scan for this many of the names that it is asked for.
+const COUNTED_PER_STEP: u64 = 50;
 
 /// How far the floors of names are raised.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -138,6 +140,20 @@ impl LeaseAdmin for RedisBackend {
     /// Keeps floors that are ahead of the server's clock or of the namespace's epoch, and all of a sealed namespace.
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         self.collect_all().await
+    }
+
+    /// Counts floors. Among many keys of other programs it stops early, after about 100 keys for each of `enough`.
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        const OP: &str = "count";
+        let (mut scan, mut count) = (Scan::new(self, "", What::Floor), 0);
+        for _ in 0..enough.div_ceil(COUNTED_PER_STEP) {
+            let Some(names) = scan.next(OP).await? else { break };
+            count += names.len() as u64;
+            if count >= enough {
+                break;
+            }
+        }
+        Ok(Some(count))
     }
 
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {

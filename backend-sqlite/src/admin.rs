@@ -25,6 +25,7 @@ use crate::wait::queue::Sql;
 static LIST: LazyLock<Sql> = LazyLock::new(|| Sql::new(include_str!("sql/list.sql")));
 const FORCE_RELEASE: &str = include_str!("sql/force_release.sql");
 const RAISE_EPOCH: &str = include_str!("sql/raise_epoch.sql");
+const COUNT_NAMES: &str = "SELECT count(*) FROM (SELECT 1 FROM leasehold_leases LIMIT ?1)";
 
 /// A floor that can be read.
 const FLOOR: &str =
@@ -146,6 +147,15 @@ impl LeaseAdmin for SqliteBackend {
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         crate::lease::upkeep::collect_all(&self.store).await
+    }
+
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        const OP: &str = "count";
+        let (store, limit) = (&self.store, i64::try_from(enough).unwrap_or(i64::MAX));
+        let file = store.file(OP).await?;
+        let rows = store.query(OP, &file.reader, move |_| sqlx::query(COUNT_NAMES).bind(limit)).await?;
+        let count = rows.first().map(|row| row.try_get::<i64, _>(0).map_err(|e| native(OP, e)));
+        Ok(count.transpose()?.map(i64::unsigned_abs))
     }
 
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {

@@ -53,3 +53,21 @@ async fn a_write_that_was_waited_for_is_kept_or_forgotten_with_its_mark() {
     assert!(!backend.forget_fenced(&n, token(8)).await.expect("answered"));
     assert_eq!(fixture.server.sql(LEFT), "0|2", "without a mark, nothing is removed");
 }
+
+#[tokio::test]
+async fn the_printed_grants_allow_counting_taken_and_free_names() {
+    let Fixture { server, watchdog, .. } = &Fixture::patient(Mode::Rows).await;
+    server.sql(&format!("CREATE ROLE app LOGIN; {}", rights_sql(&Namespace::default(), "app")));
+    for (mode, prefix) in [(Mode::Rows, "row"), (Mode::Advisory, "lock")] {
+        let mut config = config(server.addr());
+        be_patient(&mut config, mode);
+        config.user = "app".to_owned();
+        let app = PostgresBackend::connect(config, watchdog.context()).await.expect("connect");
+        assert_eq!(app.count_names(5).await.expect("allowed"), Some(0), "{prefix}");
+        let free = grant(&app, &format!("{prefix}-free"), TTL).await;
+        release(&app, &free).await;
+        grant(&app, &format!("{prefix}-taken"), TTL).await;
+        assert_eq!(app.count_names(u64::MAX).await.expect("allowed"), Some(2), "{prefix}");
+        assert_eq!(app.count_names(1).await.expect("allowed"), Some(1), "{prefix}");
+    }
+}

@@ -246,3 +246,15 @@ async fn the_pages_of_a_list_share_one_scan() {
     grant(backend, "a", TTL).await;
     assert_eq!(backend.list("", &Page::first()).await.expect("listed").len(), 8, "a first page scans again");
 }
+
+#[tokio::test]
+async fn floors_are_counted_with_bounded_effort() {
+    let fixture = Fixture::with(RedisOptions::new(), |_| {}).await;
+    let count =
+        async |enough: u64| fixture.backend.count_names(enough).await.expect("answered").expect("counted");
+    add_old_floors(&fixture.server, 50);
+    assert_eq!(count(5_000).await, 50);
+    fixture.server.must(["EVAL", "for n = 1, 20000 do redis.call('SET', 'foreign' .. n, '') end", "0"]);
+    assert!(count(50).await < 50, "one step covers a quarter of the keys");
+    assert_eq!(count(u64::MAX).await, 50);
+}

@@ -312,3 +312,14 @@ async fn a_list_shows_the_rest_beside_what_cannot_be_read() {
     execute(&mut raw, "UPDATE leasehold_meta SET value = 'x' WHERE key = 'floor'").await;
     assert_bad_floor(&fixture.backend.list("", &Page::first()).await.expect_err("no floor"), "list");
 }
+
+#[tokio::test]
+async fn taken_and_free_names_are_counted_up_to_a_limit() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    grant(backend, "taken", TTL).await;
+    let free = grant(backend, "free", TTL).await;
+    release(backend, &free).await;
+    assert_eq!(backend.count_names(u64::MAX).await.expect("counted"), Some(2));
+    assert_eq!(backend.count_names(1).await.expect("counted"), Some(1));
+}
