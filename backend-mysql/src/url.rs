@@ -1,6 +1,8 @@
 //! The parameters of a URL, including those of Connector/J, MariaDB's connectors, Go's driver, PyMySQL, Rails, Symfony,
 //! Node's drivers and Prisma.
 
+use std::time::Duration;
+
 use leasehold_backend_common::dialect::Meaning::{
     Alias, Custom, DefaultTimeout, Ignored, Misplaced, Only, Password, Refused, User,
 };
@@ -47,7 +49,10 @@ const TABLE: Table = &[
         "createDatabaseIfNotExist", "useJDBCCompliantTimezoneShift", "characterSetResults", "nullCatalogMeansCurrent", "useCursorFetch",
         "permitMysqlScheme", "encoding", "tcpKeepAlive", "connection_limit", "pool", "pool_timeout", "statement-cache-capacity",
         "serverVersion", "maxAllowedPacket", "checkConnLiveness", "clientFoundRows", "rejectReadOnly", "multipleStatements",
-        "waitForConnections", "queueLimit", "dateStrings", "supportBigNumbers", "bigNumberStrings", "checkout_timeout"], Ignored),
+        "waitForConnections", "queueLimit", "dateStrings", "supportBigNumbers", "bigNumberStrings", "checkout_timeout",
+        "reaping_frequency", "idle_timeout", "max_connections", "prepared_statements", "statement_limit", "wait_timeout",
+        "*variables[", "statement_cache_size", "max_idle_connection_lifetime", "max_connection_lifetime", "maxIdle",
+        "enableKeepAlive", "debug", "autocommit", "sql_mode"], Ignored),
 ];
 
 impl MysqlConfig {
@@ -88,9 +93,13 @@ impl MysqlConfig {
                     config.creates_table =
                         param.choice(&[("auto", true), ("refuse", false)], "auto or refuse")?
                 }
-                "socket" => config.socket = Some(param.value().into()),
+                "socket" => {
+                    // Prisma puts the path in parentheses.
+                    let inner = param.value().strip_prefix('(').and_then(|path| path.strip_suffix(')'));
+                    config.socket = Some(inner.unwrap_or(param.value()).into());
+                }
                 "connections" => config.connections = param.number("a number from 1 to 1000")?,
-                "connect_timeout" => config.connect_timeout = param.time()?,
+                "connect_timeout" => config.connect_timeout = seconds(param)?,
                 "op_timeout" => config.op_timeout = param.time()?,
                 "password_file" => config.password = Some(param.password_file()?),
                 "tls_ca" | "tls_cert" | "tls_key" => config.tls.set(param)?,
@@ -110,6 +119,16 @@ impl MysqlConfig {
         config.validate()?;
         Ok(config)
     }
+}
+
+/// A bare number is seconds, as in Prisma, PyMySQL and Rails, and zero is no limit.
+fn seconds(param: &Param<String>) -> Result<Duration, ConfigError> {
+    let time = param.time()?;
+    Ok(match param.value().bytes().all(|byte| byte.is_ascii_digit()) {
+        true if time.is_zero() => timeout::MAX,
+        true => time.saturating_mul(1_000).min(timeout::MAX),
+        false => time,
+    })
 }
 
 /// The least that a TLS parameter asks for, among `all` parameters.
@@ -182,6 +201,34 @@ mod tests {
             ("db", "sslmode=require&ssl_ca=Cargo.toml", SslMode::VerifyFull),
         ] {
             assert_eq!(parse(host, query).expect(query).effective_ssl_mode(), mode, "{query}");
+        }
+    }
+
+    #[test]
+    fn a_bare_connect_timeout_is_seconds() {
+        for (text, ms) in [("10", 10_000), ("5", 5_000), ("0", 60_000), ("2000", 60_000), ("250ms", 250)] {
+            let config = parse("db", &format!("connect_timeout={text}")).expect(text);
+            assert_eq!(config.connect_timeout, Duration::from_millis(ms), "{text}");
+        }
+    }
+
+    #[test]
+    fn tuning_of_other_clients_changes_nothing() {
+        let plain = format!("{:?}", parse("db", "").expect("legal"));
+        let names = "reaping_frequency idle_timeout max_connections prepared_statements statement_limit wait_timeout \
+            variables[sql_mode] statement_cache_size max_idle_connection_lifetime max_connection_lifetime maxIdle \
+            enableKeepAlive debug autocommit sql_mode";
+        for name in names.split(' ') {
+            let config = parse("db", &format!("{name}=1")).expect(name);
+            assert_eq!(format!("{config:?}"), plain, "{name}");
+        }
+    }
+
+    #[test]
+    fn a_socket_may_be_in_parentheses() {
+        for query in ["socket=(/run/x.sock)", "socket=/run/x.sock"] {
+            let socket = parse("localhost", query).expect(query).socket;
+            assert_eq!(socket, Some(std::path::PathBuf::from("/run/x.sock")), "{query}");
         }
     }
 

@@ -107,6 +107,20 @@ fn usage_errors_quote_only_the_start_of_a_long_value() {
 }
 
 #[test]
+fn failures_shorten_only_oversized_words() {
+    let bench = Bench::new();
+    let text = "é".repeat(5_000);
+    let long = text.as_str();
+    for args in [&["run", "j", "--", long][..], &["run", "--history", long, "j", "--", "true"]] {
+        let ran = bench.ran(args);
+        assert!(ran.code != 0 && ran.stderr.contains("é…") && ran.stderr.len() < 2_000, "{ran:?}");
+    }
+    let path = "/missing".repeat(60);
+    let ran = bench.ran(&["run", "j", "--", path.as_str()]);
+    assert!(ran.code == 127 && ran.stderr.contains(path.as_str()), "{ran:?}");
+}
+
+#[test]
 fn json_has_two_spellings() {
     let bench = Bench::new();
     assert_eq!(bench.ran(&["run", "--history", "auto", "j", "--", "true"]).code, 0);

@@ -17,6 +17,8 @@ use crate::UrlError;
 const ALIASES: &[(&str, &str)] = &[
     ("mysql2", "mysql"),
     ("trilogy", "mysql"),
+    ("mysqli", "mysql"),
+    ("pdo-mysql", "mysql"),
     ("pgsql", "postgres"),
     ("postgis", "postgres"),
     ("redis+ssl", "rediss"),

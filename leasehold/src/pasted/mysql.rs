@@ -114,7 +114,11 @@ fn implies_verification(driver: &str, rest: &str) -> bool {
 /// `user:password@tcp(host:3306)/database?name=value` or `…@unix(/path)/…`, as Go's driver takes it. The password is not
 /// encoded, except after the `mysql://` that golang-migrate puts in front.
 pub(super) fn go_dsn(text: &str) -> Option<String> {
-    let (login, rest) = text.rsplit_once("@tcp(").or_else(|| text.rsplit_once("@unix("))?;
+    // `tcp` may be left out. The port then tells the form from a password or a path that contains `@(`.
+    let bare = text.rsplit_once("@(").filter(|(_, rest)| {
+        matches!(rest.split_once(")/").and_then(|(server, _)| endpoint(server)), Some((_, Some(_))))
+    });
+    let (login, rest) = text.rsplit_once("@tcp(").or_else(|| text.rsplit_once("@unix(")).or(bare)?;
     let (server, path) = rest.split_once(")/")?;
     let login = match (login.strip_prefix("mysql://"), login.split_once(':')) {
         (Some(login), _) => login.to_owned(),

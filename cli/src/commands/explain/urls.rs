@@ -168,7 +168,13 @@ const PARAMS: &[Param] = &[
         "`10`",
         "size of the connection pool for calls; renewals can use as many again",
     ),
-    param("MySQL", "connect_timeout", TIME, "`2s`", "timeout of one connection attempt"),
+    param(
+        "MySQL",
+        "connect_timeout",
+        "`5s`, `250ms`, or seconds",
+        "`2s`",
+        "timeout of one connection attempt",
+    ),
     param(
         "MySQL",
         "sslmode",
