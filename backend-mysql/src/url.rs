@@ -121,13 +121,13 @@ impl MysqlConfig {
     }
 }
 
-/// A bare number is seconds, as in Prisma, PyMySQL and Rails, and zero is no limit.
+/// A bare number below 100 is seconds, as in Prisma, PyMySQL and Rails, and zero is no limit. A larger one is milliseconds.
 fn seconds(param: &Param<String>) -> Result<Duration, ConfigError> {
     let time = param.time()?;
     Ok(match param.value().bytes().all(|byte| byte.is_ascii_digit()) {
         true if time.is_zero() => timeout::MAX,
-        true => time.saturating_mul(1_000).min(timeout::MAX),
-        false => time,
+        true if time < Duration::from_millis(100) => (time * 1_000).min(timeout::MAX),
+        _ => time,
     })
 }
 
@@ -205,8 +205,8 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_connect_timeout_is_seconds() {
-        for (text, ms) in [("10", 10_000), ("5", 5_000), ("0", 60_000), ("2000", 60_000), ("250ms", 250)] {
+    fn a_small_bare_connect_timeout_is_seconds() {
+        for (text, ms) in [("10", 10_000), ("5", 5_000), ("0", 60_000), ("2000", 2_000), ("250ms", 250)] {
             let config = parse("db", &format!("connect_timeout={text}")).expect(text);
             assert_eq!(config.connect_timeout, Duration::from_millis(ms), "{text}");
         }

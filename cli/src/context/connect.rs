@@ -143,13 +143,14 @@ fn warn_absent(url: &StoreUrl) {
 pub(crate) fn given_timeout(store: &Store, names: &[&str]) -> Duration {
     let is_postgres = store.url.scheme().starts_with("postgres");
     let is_mysql = ["mysql", "mariadb"].iter().any(|scheme| store.url.scheme().starts_with(*scheme));
-    let is_seconds =
-        |name: &str| if is_mysql { name == "connect_timeout" } else { is_postgres && name != "op_timeout" };
+    let is_seconds = |name: &str, number: u64| {
+        if is_mysql { name == "connect_timeout" && number < 100 } else { is_postgres && name != "op_timeout" }
+    };
     let given = store.url.params().iter().filter(|(name, _)| names.contains(&name.as_str()));
     let times = given.filter_map(|(name, value)| match value.parse() {
         // As in libpq and JDBC: seconds, and zero for no limit.
-        Ok(0) if is_seconds(name.as_str()) => Some(GIVEN_MAX),
-        Ok(seconds) if is_seconds(name.as_str()) => Some(Duration::from_secs(seconds)),
+        Ok(0) if is_seconds(name, 0) => Some(GIVEN_MAX),
+        Ok(seconds) if is_seconds(name, seconds) => Some(Duration::from_secs(seconds)),
         Ok(ms) => Some(Duration::from_millis(ms)),
         Err(_) => crate::output::duration::parse(value).ok(),
     });

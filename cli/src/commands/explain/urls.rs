@@ -171,7 +171,7 @@ const PARAMS: &[Param] = &[
     param(
         "MySQL",
         "connect_timeout",
-        "`5s`, `250ms`, or seconds",
+        "`5s`, `250ms`, seconds below 100, or milliseconds",
         "`2s`",
         "timeout of one connection attempt",
     ),
