@@ -92,8 +92,11 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
     };
     let kept =
         if kept.is_zero() { String::new() } else { format!("; its lease stays taken for {}", show(kept)) };
-    let (forced, others) = (meant.len(), others.len());
-    print(format!("Forced {forced} holder(s) of {name:?} out, and left {others}{kept}.\n{FINDS_OUT}\n"))
+    // The name of one reader or permit shows no others.
+    let others =
+        if name.slot_of().is_some() { String::new() } else { format!(", and left {}", others.len()) };
+    let forced = meant.len();
+    print(format!("Forced {forced} holder(s) of {name:?} out{others}{kept}.\n{FINDS_OUT}\n"))
 }
 
 /// Clears the reservation of the permit that is kept with `--token`. None if the name's own lease may be meant.

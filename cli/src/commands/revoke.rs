@@ -71,6 +71,7 @@ async fn revoke(
             let message = format!("{name:?} is not held {how}: {now}. Nothing was revoked");
             return Err(Failure::new(Exit::Lost, message));
         }
+        (1, _) if seen.holders.len() > 1 => format!("one holder of {name:?}"),
         (1, _) => format!("the holder of {name:?}"),
         (count, _) => format!("each of the {count} holders of {name:?}"),
     };

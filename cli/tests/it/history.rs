@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::common::{Bench, SOON};
+use crate::common::{Bench, SOON, finish_started};
 
 #[test]
 fn a_killed_holder_is_not_shown_as_held() {
@@ -38,4 +38,15 @@ fn a_quorum_of_sql_stores_keeps_the_history_in_its_nodes() {
     assert!(!bench.exists("home/.local/state/leasehold/history-quorum.jsonl"));
     let table = bench.ran(&["--store", &quorum, "history", "j"]).stdout;
     assert!(table.lines().count() == 2 && table.ends_with("web-1  released\n"), "{table}");
+}
+
+#[test]
+fn a_lost_lease_leaves_no_record_unwritten() {
+    let bench = Bench::new();
+    let holder =
+        bench.start(&["--history=auto", "--ttl=3s", "--shared", "j", "sh", "-c", "echo up >up; sleep 120"]);
+    bench.written("up");
+    bench.force_release("j");
+    let lost = finish_started(holder);
+    assert!(lost.code == 76 && !lost.stderr.contains("could not be written"), "{lost:?}");
 }

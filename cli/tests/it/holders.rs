@@ -106,7 +106,8 @@ fn a_readers_lease_reaches_that_reader_alone() {
     assert!(one["held_by"][0]["fingerprint"] == *asked.1 && one["held_by"][1].is_null(), "{one}");
     let token = one["held_by"][0]["token"].as_str().expect("a token");
     assert_eq!(bench.ran(&["revoke", first, "--reason=test"]).code, 0);
-    assert_eq!(bench.ran(&["force-release", second, "--token", token, "--reason=test"]).code, 0);
+    let released = bench.ran(&["force-release", second, "--token", token, "--reason=test"]);
+    assert!(released.code == 0 && !released.stdout.contains("left 0"), "{released:?}");
     stop(&bench);
     assert_eq!([asked, forced, other].map(|(run, _)| finish_started(run).code), [143, 76, 0]);
 }

@@ -20,6 +20,19 @@ fn stop(bench: &Bench, holders: impl IntoIterator<Item = Proc>) {
 }
 
 #[test]
+fn a_refusal_names_the_waiter_for_whom_a_free_permit_is_kept() {
+    let bench = Bench::new();
+    let holder = bench.start(&["-n", "--limit", "2", "j", "sh", "-c", HOLD, "a"]);
+    bench.written("a");
+    let waiter = bench.start(&["--limit", "2", "--permits", "2", "j", "true"]);
+    eventually(SOON, "a try is refused for the waiter", || {
+        let tried = bench.ran(&["run", "-n", "--limit", "2", "j", "true"]);
+        (tried.code == 75 && tried.stderr.contains("counting a waiter for 2 permits")).then_some(())
+    });
+    stop(&bench, [holder, waiter]);
+}
+
+#[test]
 fn a_limit_admits_that_many_runs_and_rejects_another_limit() {
     let bench = Bench::new();
     let holders = ["a", "b"].map(|file| bench.start(&["-n", "--limit", "2", "j", "sh", "-c", HOLD, file]));

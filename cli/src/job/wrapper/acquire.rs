@@ -308,6 +308,11 @@ impl Wrapper<'_> {
         match error {
             Error::Held { waited, seen, .. } => {
                 let why = match self.args.mode.limit.filter(|_| seen.limit != Some(0)) {
+                    Some(limit) if seen.largest_ahead > 1 => format!(
+                        "at its limit of {}, counting a waiter for {} permits",
+                        seen.limit.unwrap_or(limit),
+                        seen.largest_ahead
+                    ),
                     Some(limit) => format!("at its limit of {}", seen.limit.unwrap_or(limit)),
                     None => held_by(&seen),
                 };

@@ -118,7 +118,12 @@ impl Wrapper<'_> {
                 self.ending(&outcome)
             }
             Ok(outcome) => {
+                let is_writable = self.observers.missed() == 0;
                 crate::context::connect::finish(&client, watchdog, SHUTDOWN_LIMIT).await;
+                if is_writable {
+                    // The release of a lost lease ends in the background, and adds a record.
+                    self.observers.flush().await;
+                }
                 self.ending(&outcome)
             }
             Err(failure) => Err(self.closed(&client, watchdog, failure).await),
