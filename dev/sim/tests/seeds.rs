@@ -110,7 +110,7 @@ fn emulated_permits_keep_their_order() {
 
 #[test]
 fn two_readers_on_a_slow_link_do_not_keep_closing_their_group() {
-    for seed in [8_560, 16_007] {
+    for seed in [16_007, 21_794] {
         passes(Scenario::WaitingRecords, seed..seed + 1);
     }
 }

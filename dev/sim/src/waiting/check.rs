@@ -33,6 +33,8 @@ pub(super) struct Bounds {
     round_trip: u64,
     /// Without faults: until a dropped call has left nothing in the store.
     pub(super) cleanup: u64,
+    /// How much longer that takes where each key is a request of its own.
+    pub(super) overrun: u64,
     /// Without faults: until a native reader that has to wait is in the queue.
     arrival: u64,
     /// Without faults: for how long a lock may be unused while somebody waits for it.
@@ -78,6 +80,7 @@ impl Bounds {
         Bounds {
             round_trip,
             cleanup,
+            overrun: if records.is_some_and(|it| it.keys_per_read == 1) { cleanup } else { 0 },
             arrival: if records.is_some() { handover } else { round_trip * 4 + YIELD_MAX },
             handover,
             recovery,
@@ -366,7 +369,7 @@ impl Liveness<'_> {
             // Clocks drift by less than a hundredth.
             let (waited, drift) = (request.waited_until() - request.began, wait / 100);
             let is_early = matches!(end, End::Held(_)) && waited < wait - drift;
-            let is_late = waited > wait + drift + self.bounds.handover;
+            let is_late = waited > wait + drift + self.bounds.handover + self.bounds.overrun;
             ensure!(!is_early && !is_late, *ended, "timeout: {request} waited for {} s", Seconds(waited));
         }
         Ok(())

@@ -237,7 +237,7 @@ impl Run {
         });
         let plan = &self.cluster.plan;
         if plan.is_calm() {
-            return self.finish(self.bounds.cleanup);
+            return self.finish(self.bounds.cleanup + self.bounds.overrun);
         }
         // A slow request may have a slow reply.
         let calm_from = self.cluster.faults_end().max(plan.length) + plan.weather.slow_max * 2;
@@ -253,7 +253,7 @@ impl Run {
         for number in 0..self.workload.hosts.len() {
             work::spawn_tasks(self.cluster.process(number), number, false, &self.workload, &self.recorder);
         }
-        self.finish(self.bounds.cleanup)
+        self.finish(self.bounds.cleanup + self.bounds.overrun)
     }
 
     /// Runs until all tasks have finished. After `cleanup` more, no name may be taken or have a waiter.
