@@ -29,11 +29,11 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::context::connect::{Target, with_client};
 use crate::output::duration::parse_positive;
+use crate::output::excerpt::excerpt;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::write_line;
 use crate::output::show::millis;
 use crate::output::stdout::print;
-use crate::output::usage::excerpt;
 
 /// The clean-up ends a few dozen names at most; a store that takes longer is not there any more.
 const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);

@@ -21,9 +21,10 @@ use std::time::Duration;
 use leasehold::{MigrationUrl, StoreFacts, StoreUrl, UrlError, did_you_mean};
 
 use crate::context::toml_file;
+use crate::output::excerpt::excerpt;
 use crate::output::exit::Failure;
 use crate::output::report::write_line;
-use crate::output::usage::{excerpt, redacted};
+use crate::output::usage::redacted;
 
 /// The variable that names the store.
 pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";

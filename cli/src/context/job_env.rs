@@ -3,8 +3,8 @@
 use leasehold::{HoldMode, Lease, LeaseName, Token};
 
 use crate::context::values::token;
+use crate::output::excerpt::excerpt;
 use crate::output::exit::Failure;
-use crate::output::usage::excerpt;
 
 /// The job's lease in the store: `NAME#permit-K` under a permit.
 pub(crate) const LEASE_VAR: &str = "LEASEHOLD_LEASE";

@@ -190,7 +190,7 @@ impl Failure {
     pub(crate) fn new(ending: impl Into<Ending>, message: impl fmt::Display) -> Self {
         Failure {
             ending: ending.into(),
-            message: crate::output::usage::shortened(&message.to_string()),
+            message: crate::output::excerpt::shortened(&message.to_string()),
             is_connection_limit: false,
             is_outage: false,
         }

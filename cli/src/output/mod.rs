@@ -1,6 +1,7 @@
 //! What the program prints, and how it exits.
 
 pub(crate) mod duration;
+pub(crate) mod excerpt;
 pub(crate) mod exit;
 pub(crate) mod format;
 pub(crate) mod help;

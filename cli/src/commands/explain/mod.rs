@@ -9,10 +9,11 @@ mod watch;
 
 use clap::Args;
 
+use crate::output::excerpt::excerpt;
 use crate::output::exit::{self, Ending, Failure};
 use crate::output::known;
 use crate::output::stdout::print_line;
-use crate::output::usage::{excerpt, redacted};
+use crate::output::usage::redacted;
 
 /// The word that a table is asked for by, and what makes it.
 type Table = (&'static str, fn() -> String);
