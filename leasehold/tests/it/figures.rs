@@ -179,6 +179,8 @@ async fn every_figure_is_what_happened() {
             Box::pin(world.client.acquire_observed(&name, &world.settings, leasehold::Wait::Forever, count));
         // It may yield first, and is refused once more after it has subscribed.
         while refusals.load(Ordering::Relaxed) < 2 {
+            // Virtual time must not outrun the thread that renews.
+            eventually(SOON, "the holder renews", || (lease.remaining() > lease.ttl() / 2).then_some(()));
             clock.advance(STEP);
             assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
         }
