@@ -111,6 +111,7 @@ impl Wrapper<'_> {
         self.observers.flush().await;
         let result = self.terms(&client, lease, watchdog, store, &settings).await;
         self.observers.flush().await;
+        let is_recording = self.observers.missed() == 0;
         match result {
             Ok(outcome) if outcome.runs_on() => {
                 // Dropped, it would close its sessions too.
@@ -118,12 +119,14 @@ impl Wrapper<'_> {
                 self.ending(&outcome)
             }
             Ok(outcome) => {
-                let is_writable = self.observers.missed() == 0;
-                crate::context::connect::finish(&client, watchdog, SHUTDOWN_LIMIT).await;
-                if is_writable {
-                    // The release of a lost lease ends in the background, and adds a record.
+                // A lost lease is released in the background, and the history needs the store for that record.
+                let began = Instant::now();
+                client.await_cleanups(SHUTDOWN_LIMIT).await;
+                let left = SHUTDOWN_LIMIT.saturating_sub(began.elapsed());
+                if is_recording {
                     self.observers.flush().await;
                 }
+                crate::context::connect::finish(&client, watchdog, left).await;
                 self.ending(&outcome)
             }
             Err(failure) => Err(self.closed(&client, watchdog, failure).await),

@@ -195,10 +195,16 @@ impl LeaseClient {
     pub async fn shutdown(&self, limit: Duration) -> usize {
         self.0.closed.store(true, Ordering::Release);
         if !mutant!(ShutdownDoesNotWait) {
-            let _ = self.by(self.now() + limit, self.0.pending.idle()).await;
+            self.await_cleanups(limit).await;
         }
         let _ = self.by(self.now() + self.0.operation_timeout, self.0.backend.close()).await;
         self.0.pending.pending()
+    }
+
+    /// The wait of [`LeaseClient::shutdown`], with the store left open. Public for the CLI.
+    #[doc(hidden)]
+    pub async fn await_cleanups(&self, limit: Duration) {
+        let _ = self.by(self.now() + limit, self.0.pending.idle()).await;
     }
 
     pub(crate) fn now(&self) -> BootTime {
