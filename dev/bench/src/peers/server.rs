@@ -62,7 +62,8 @@ impl Server {
         match self {
             Server::Redis(server) => server.url(),
             Server::Etcd(server) => format!("etcd://{}/bench", server.addr()),
-            Server::Zk(server) => format!("zk://{}/bench", server.addr()),
+            // Under the default limit, the peer's idle connections would make waiters poll instead of queueing.
+            Server::Zk(server) => format!("zk://{}/bench?max_client_cnxns=0", server.addr()),
             Server::Postgres { server, .. } => format!("postgres://postgres@{}/postgres", server.addr()),
             Server::Mysql(server) => format!("mysql://root@{}/app", server.addr()),
             Server::Sqlite(dir) => format!("sqlite://{}", dir.join("leases.db").display()),
