@@ -143,13 +143,15 @@ fn warn_absent(url: &StoreUrl) {
 pub(crate) fn given_timeout(store: &Store, names: &[&str]) -> Duration {
     let is_postgres = store.url.scheme().starts_with("postgres");
     let is_mysql = ["mysql", "mariadb"].iter().any(|scheme| store.url.scheme().starts_with(*scheme));
-    let is_seconds = |name: &str, number: u64| {
-        if is_mysql { name == "connect_timeout" && number < 100 } else { is_postgres && name != "op_timeout" }
-    };
-    let given = store.url.params().iter().filter(|(name, _)| names.contains(&name.as_str()));
+    let is_seconds =
+        |name: &str, number: u64| name != "op_timeout" && (is_postgres || (is_mysql && number < 100));
+    let given = store.url.params().iter().filter(|(name, _)| {
+        // Go's name for it.
+        names.contains(&if is_mysql && name == "timeout" { "connectTimeout" } else { name.as_str() })
+    });
     let times = given.filter_map(|(name, value)| match value.parse() {
-        // As in libpq and JDBC: seconds, and zero for no limit.
-        Ok(0) if is_seconds(name, 0) => Some(GIVEN_MAX),
+        // Zero is no limit, as in libpq. Under another client's name, it leaves MySQL's default.
+        Ok(0) if is_seconds(name, 0) && (is_postgres || name == "connect_timeout") => Some(GIVEN_MAX),
         Ok(seconds) if is_seconds(name, seconds) => Some(Duration::from_secs(seconds)),
         Ok(ms) => Some(Duration::from_millis(ms)),
         Err(_) => crate::output::duration::parse(value).ok(),
@@ -166,4 +168,40 @@ fn silent(store: &Store, op_timeout: Duration) -> Failure {
             store.url
         ),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_in_the_url_is_read_as_its_store_reads_it() {
+        for (scheme, query, ms) in [
+            ("postgres", "connect_timeout=10", 10_000),
+            ("postgresql", "connectTimeout=10&loginTimeout=20", 20_000),
+            ("postgres", "connect_timeout=250ms", 250),
+            ("postgres", "connect_timeout=0", 60_000),
+            ("postgres", "connect_timeout=100", 60_000),
+            ("postgres", "op_timeout=250", 250),
+            ("mysql", "connect_timeout=10", 10_000),
+            ("mysql", "connect_timeout=99", 60_000),
+            ("mysql", "connect_timeout=100", 100),
+            ("mysql", "connect_timeout=0", 60_000),
+            ("mysql", "connectTimeout=30", 30_000),
+            ("mariadb", "connectTimeout=30000", 30_000),
+            ("mysql", "connectTimeout=0", 0),
+            ("mysql", "timeout=30s", 30_000),
+            ("mysql", "op_timeout=50", 50),
+            ("redis", "connect_timeout=50", 50),
+            ("redis", "connect_timeout=0", 0),
+            ("redis", "connect_timeout=2m", 60_000),
+            ("redis", "connect_timeout=soon", 0),
+            ("redis", "timeout=30s", 0),
+        ] {
+            let text = format!("{scheme}://h/0?{query}");
+            let store = Store { url: text.parse().expect("legal"), text, name: None, from_variable: false };
+            let names = ["connect_timeout", "connectTimeout", "loginTimeout", "op_timeout"];
+            assert_eq!(given_timeout(&store, &names), Duration::from_millis(ms), "{}", store.text);
+        }
+    }
 }
