@@ -41,7 +41,7 @@ impl<const ON_DISK: bool> Store for Zk<ON_DISK> {
     }
 
     fn url(&self) -> String {
-        format!("zk://{}/bench", self.server.addr())
+        format!("zk://{}/bench?max_client_cnxns=0", self.server.addr())
     }
 
     fn client(&self) -> &LeaseClient {
