@@ -52,7 +52,8 @@ if at then
   write_queue(KEYS[4], queue)
   forget(KEYS[4], ticket)
   -- A client that takes permits one by one waits for the queue's lease, whether or not a permit is free.
-  local head = string.sub(queue, 2, 9)
+  -- A grant from further back changes nothing for the first waiter.
+  local head = at == 1 and string.sub(queue, 2, 9) or ''
   if head ~= '' and (not string.find(head, '^%u') or needed_by(KEYS[4], head) <= room) then
 --include notify.lua
     notify(KEYS[4], head)
