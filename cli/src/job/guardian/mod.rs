@@ -30,8 +30,6 @@ mod spawn;
 use std::collections::HashSet;
 use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use leasehold::{Backoff, BootTime, Clock, SystemClock};
@@ -45,11 +43,11 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-use super::process::caller::{Caller, is_ignored};
+use super::process::caller::Caller;
 use super::process::kin::{Claim, Id};
 use super::process::leftovers::Listing;
 use super::process::proc::{NoProc, PipeEnd, piped};
-use super::process::signals;
+use super::process::signals::{self, Signals};
 use super::process::tree::{Children, FUTILE_MAX, Tree};
 use super::protocol::{
     Instruction, LEFTOVER_GRACE, LeftoverAction, READ_LIMIT, Received, Report, SETTLE, Times,
@@ -138,10 +136,8 @@ struct Guardian {
     socket: BorrowedFd<'static>,
     open: bool,
     timer: OwnedFd,
-    /// Becomes readable when a child has ended, and on a terminal when a signal was caught.
-    bell: UnixStream,
-    /// On a terminal: the signals that this process has got.
-    caught: Caught,
+    /// Rings when a child has ended. On a terminal, also the signals that this process has got.
+    caught: Signals,
     tree: Tree,
     on_terminal: bool,
     times: Times,
@@ -179,7 +175,7 @@ impl Guardian {
 
     /// One that has no instruction yet.
     fn idle(socket: BorrowedFd<'static>, on_terminal: bool) -> Result<Self, Errno> {
-        let (bell, caught) = catch_signals(on_terminal).map_err(|e| errno_of(&e))?;
+        let caught = catch_signals(on_terminal).map_err(|e| errno_of(&e))?;
         let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC | TimerfdFlags::NONBLOCK)?;
         // Without /proc nobody below is found: refuse rather than guard with closed eyes.
         let tree = Tree::below_self(Claim::Everybody).map_err(NoProc::errno)?;
@@ -187,7 +183,6 @@ impl Guardian {
             socket,
             open: true,
             timer,
-            bell,
             caught,
             tree,
             on_terminal,
@@ -244,10 +239,8 @@ impl Guardian {
 
     /// On a terminal: tells which signals came to this process. Nobody who signals the command's group reaches it.
     fn tell_signals(&self) {
-        let caught = self.caught.iter().filter(|(_, flag)| flag.swap(false, Ordering::AcqRel));
-        let caught: Vec<i32> = caught.map(|(signal, _)| *signal).collect();
         // Before the start the wrapper waits for another word, and hands nothing on.
-        for signal in caught.into_iter().filter(|_| self.started) {
+        for signal in self.caught.take().into_iter().filter(|_| self.started) {
             let _ = send_report(self.socket, &Report::Signalled { signal });
         }
     }
@@ -494,7 +487,7 @@ impl Guardian {
         };
         set_timer(&self.timer, wake)?;
         let mut descriptors =
-            vec![PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.bell, PollFlags::IN)];
+            vec![PollFd::new(&self.timer, PollFlags::IN), PollFd::new(&self.caught.bell, PollFlags::IN)];
         if self.open {
             descriptors.push(PollFd::new(&self.socket, PollFlags::IN));
         }
@@ -502,7 +495,7 @@ impl Guardian {
             Ok(_) | Err(Errno::INTR) => {}
             Err(errno) => return Err(errno),
         }
-        drain(&self.bell);
+        drain(&self.caught.bell);
         Ok(())
     }
 
@@ -512,33 +505,15 @@ impl Guardian {
     }
 }
 
-/// Signals, each with a flag that is set when it has come.
-type Caught = Vec<(i32, Arc<AtomicBool>)>;
-
-/// A socket that becomes readable when a child ends. Other signals do nothing here: the wrapper
+/// The bell rings when a child ends. Other signals do nothing here: the wrapper
 /// decides what they mean, and on a terminal is told of them. The handlers are gone in the command, which gets the
 /// defaults; what the caller ignored stays ignored, but for SIGCHLD, without which no child's end would be seen.
-fn catch_signals(on_terminal: bool) -> std::io::Result<(UnixStream, Caught)> {
+fn catch_signals(on_terminal: bool) -> std::io::Result<Signals> {
     use signal_hook::consts::{
-        SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ,
+        SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ,
     };
-    let (reader, writer) = UnixStream::pair()?;
-    reader.set_nonblocking(true)?;
-    let mut caught = Caught::new();
-    for signal in [SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ] {
-        if is_ignored(signal) {
-            continue;
-        }
-        let flag = Arc::new(AtomicBool::new(false));
-        signal_hook::flag::register(signal, Arc::clone(&flag))?;
-        if on_terminal {
-            // In this order: whoever hears the bell finds the flag.
-            signal_hook::low_level::pipe::register(signal, writer.try_clone()?)?;
-            caught.push((signal, flag));
-        }
-    }
-    signal_hook::low_level::pipe::register(SIGCHLD, writer)?;
-    Ok((reader, caught))
+    let all = [SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ];
+    if on_terminal { Signals::catch_these(&all, &[]) } else { Signals::catch_these(&[], &all) }
 }
 
 fn drain(mut stream: &UnixStream) {

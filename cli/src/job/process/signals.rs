@@ -13,14 +13,15 @@ use super::caller::is_ignored;
 /// Signals that are handed on to the command, in this order when several were caught at once: CONT is the last, or a
 /// TSTP that came with it would stop the command for good.
 const FORWARDED: [i32; 9] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, SIGTSTP, SIGCONT];
-/// Signals that end a wait.
+/// Signals that end a wait, and ask the command to end.
 const ENDING: [i32; 4] = [SIGINT, SIGTERM, SIGHUP, SIGQUIT];
 
 /// Caught signals.
 #[derive(Debug)]
 pub(crate) struct Signals {
     caught: Vec<(i32, Arc<AtomicBool>)>,
-    bell: UnixStream,
+    /// Does not block, and becomes readable when a child has ended or a signal was caught.
+    pub(crate) bell: UnixStream,
 }
 
 /// Rings when a signal is caught, or a child has ended.
@@ -46,11 +47,6 @@ impl Bell {
     }
 }
 
-/// Whether a signal ends a wait.
-pub(crate) fn ends_a_wait(signal: i32) -> bool {
-    ENDING.contains(&signal)
-}
-
 /// Whether a second one of this signal means SIGKILL.
 pub(crate) fn insists(signal: i32) -> bool {
     matches!(signal, SIGINT | SIGTERM)
@@ -70,26 +66,28 @@ impl Signals {
     /// Catches signals from now on. Those that were ignored when the program began stay ignored, here and in the
     /// command: nohup(1), `trap '' TERM` and a shell's background jobs mean it so.
     pub(crate) fn catch() -> std::io::Result<Self> {
+        // A store's file that meets `ulimit -f` is an error of that write, not the end of the program.
+        // Caught, not ignored: the command starts with the default.
+        Self::catch_these(&FORWARDED, &[SIGXFSZ])
+    }
+
+    /// As [`Signals::catch`], for the signals in `told`. Those in `muted` are caught and do nothing.
+    pub(crate) fn catch_these(told: &[i32], muted: &[i32]) -> std::io::Result<Self> {
         let (bell, writer) = UnixStream::pair()?;
         bell.set_nonblocking(true)?;
-        let mut caught = Vec::with_capacity(FORWARDED.len());
-        for signal in FORWARDED {
-            if is_ignored(signal) {
-                continue;
-            }
+        let mut caught = Vec::with_capacity(told.len());
+        for &signal in told.iter().filter(|signal| !is_ignored(**signal)) {
             let flag = Arc::new(AtomicBool::new(false));
             // In this order: whoever hears the bell finds the flag.
             signal_hook::flag::register(signal, Arc::clone(&flag))?;
             signal_hook::low_level::pipe::register(signal, writer.try_clone()?)?;
             caught.push((signal, flag));
         }
+        for &signal in muted.iter().filter(|signal| !is_ignored(**signal)) {
+            signal_hook::flag::register(signal, Arc::default())?;
+        }
         // Ignored by some parents, which would make the kernel reap our children unseen.
         signal_hook::low_level::pipe::register(SIGCHLD, writer)?;
-        // A store's file that meets `ulimit -f` is an error of that write, not the end of the program.
-        // Caught, not ignored: the command starts with the default.
-        if !is_ignored(SIGXFSZ) {
-            signal_hook::flag::register(SIGXFSZ, Arc::default())?;
-        }
         Ok(Signals { caught, bell })
     }
 

@@ -200,7 +200,7 @@ impl Wrapper<'_> {
     /// Whether a signal that came while no command runs ends the wait. Reports one that `--ignore-while-waiting` names.
     pub(super) fn is_ended_by(&self, signal: i32) -> bool {
         if !self.args.ignore_while_waiting.iter().any(|ignored| ignored.as_raw() == signal) {
-            return signals::ends_a_wait(signal);
+            return signals::asks_to_end(signal);
         }
         self.systemd.confirm_reload();
         let name = crate::job::args::signal_name(signal);
