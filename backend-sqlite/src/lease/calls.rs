@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt as _;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, Grant, LeaseName,
-    Mode, OwnerId, ReleaseRequest, RenewAnswer, Renewal, Token,
+    Mode, ReleaseRequest, RenewAnswer, Renewal, Token,
 };
 use serde_json::{Value, json};
 use sqlx::sqlite::{SqliteArguments, SqliteRow};
@@ -122,7 +122,7 @@ fn planted(sql: &str, right: &str, wrong: &str) -> String {
 fn acquire_query(store: &Store, file: &File, request: &AcquireRequest, now: BootTime) -> Query {
     with_room(acquire_sql(file), 11)
         .bind(Arc::<str>::from(&request.name))
-        .bind(hex(&request.owner))
+        .bind(request.owner.to_hex())
         .bind(now_us(now))
         .bind(micros(request.store_ttl))
         .bind(Arc::clone(&store.clock_id))
@@ -154,11 +154,6 @@ fn with_room(sql: &'static str, arguments: usize) -> Query {
     let mut room = SqliteArguments::default();
     room.reserve(arguments, 0);
     sqlx::query_with(sql, room)
-}
-
-/// As [`OwnerId::to_hex`], with one allocation.
-fn hex(owner: &OwnerId) -> String {
-    format!("{:032x}", u128::from_be_bytes(*owner.as_bytes()))
 }
 
 /// What became of one attempt.
@@ -371,7 +366,7 @@ impl Store {
         const OP: &str = "renew";
         let row = |Renewal { claim, store_ttl, token_floor, .. }: &Renewal| {
             let floor = token_floor.map_or(0, Token::as_i64);
-            json!([claim.name.as_str(), hex(&claim.owner), micros(*store_ttl), floor])
+            json!([claim.name.as_str(), claim.owner.to_hex(), micros(*store_ttl), floor])
         };
         let batch = Value::from_iter(renewals.iter().map(row)).to_string();
         let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min();
@@ -447,7 +442,7 @@ impl Store {
         };
         let is_renewed = |renewal: &Renewal| {
             let claim = &renewal.claim;
-            renewed.contains(&(claim.name.as_str().to_owned(), hex(&claim.owner)))
+            renewed.contains(&(claim.name.as_str().to_owned(), claim.owner.to_hex()))
         };
         let left: Vec<&Renewal> = renewals.iter().filter(|renewal| !is_renewed(renewal)).collect();
         let mut left = match left.as_slice() {
@@ -480,7 +475,7 @@ impl Store {
     ) -> Result<bool, BackendError> {
         let (claim, keep) = (&request.claim, request.keep_for);
         let (name, clock_id) = (Arc::<str>::from(&claim.name), Arc::clone(&self.clock_id));
-        let owner = Arc::<str>::from(hex(&claim.owner));
+        let owner = Arc::<str>::from(claim.owner.to_hex());
         let until = if keep.is_zero() { 0 } else { end_us(request.sent_at, keep) };
         let ended = self
             .persist("release", &file.writer, self.give_up(None), Want::Changes, move |_| {

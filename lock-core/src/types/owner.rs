@@ -72,7 +72,7 @@ impl OwnerId {
 
     /// 32 lower-case hexadecimal digits, for a store's record. Never log them.
     pub fn to_hex(&self) -> String {
-        self.0.iter().map(|b| format!("{b:02x}")).collect()
+        format!("{:032x}", u128::from_be_bytes(self.0))
     }
 
     /// Reverses [`OwnerId::to_hex`]; `None` for anything else.
