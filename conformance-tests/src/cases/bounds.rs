@@ -9,6 +9,7 @@ use leasehold_core::{
 };
 
 use super::deadline;
+use super::mutex::{check_remaining, shown_holder};
 use crate::case::{check, in_time, take};
 use crate::failure::answered;
 use crate::{Bench, Failed, Op};
@@ -104,26 +105,9 @@ pub(crate) async fn look_shows_holder_and_time(bench: Bench) -> Result<(), Faile
     let grant = a.grant(&name, a.long_ttl()).await?;
     for _ in 0..3 {
         let seen = b.store_inspect(&name).await?;
-        let holder = take!(seen.holder(), Some(h) => h, "expected a holder to be shown, got");
-        check!(
-            holder.token == grant.token,
-            "got token {}, expected the holder's token {}",
-            holder.token,
-            grant.token
-        );
-        check!(
-            holder.fingerprint == grant.owner.fingerprint(),
-            "expected the holder's fingerprint, got {}",
-            holder.fingerprint
-        );
-        for left in [holder.remaining, seen.free_in] {
-            let left = take!(left, Some(left) => left, "expected a remaining time, got");
-            check!(
-                !left.is_zero() && left <= grant.ttl,
-                "got {left:?} remaining, expected more than zero and at most the TTL of {:?}",
-                grant.ttl
-            );
-        }
+        let holder = shown_holder(seen.holder(), &grant)?;
+        check_remaining(holder.remaining, &grant)?;
+        check_remaining(seen.free_in, &grant)?;
     }
     a.release(&grant.claim()).await?;
     let after = b.store_inspect(&name).await?;

@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Attempt, Claim, Expiry, LeaseBackend, ReleaseRequest, Token, TryAcquire};
+use leasehold_core::{
+    Attempt, Claim, Expiry, Grant, HolderView, LeaseBackend, ReleaseRequest, Token, TryAcquire,
+};
 
 use crate::case::{check, in_time, take};
 use crate::history::Recorder;
@@ -47,7 +49,24 @@ pub(crate) async fn refusal_tells_who_and_how_long(bench: Bench) -> Result<(), F
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let seen = b.refused(&name, b.ttl()).await?;
-    let holder = take!(&seen.holder, Some(h) => h, "expected a holder to be shown, got");
+    let holder = shown_holder(seen.holder.as_ref(), &grant)?;
+    check_remaining(seen.remaining, &grant)?;
+    let left = holder.remaining;
+    check!(
+        left.is_none_or(|left| left <= grant.ttl),
+        "got {left:?} remaining for the holder, expected at most its TTL of {:?}",
+        grant.ttl
+    );
+    Ok(())
+}
+
+/// The holder that a store shows, which must be that of `grant`.
+#[track_caller]
+pub(super) fn shown_holder<'a>(
+    shown: Option<&'a HolderView>,
+    grant: &Grant,
+) -> Result<&'a HolderView, Failed> {
+    let holder = take!(shown, Some(h) => h, "expected a holder to be shown, got");
     check!(
         holder.token == grant.token,
         "got token {}, expected the holder's token {}",
@@ -59,16 +78,15 @@ pub(crate) async fn refusal_tells_who_and_how_long(bench: Bench) -> Result<(), F
         "expected the holder's fingerprint, got {}",
         holder.fingerprint
     );
-    let left = take!(seen.remaining, Some(left) => left, "expected a remaining time, got");
+    Ok(holder)
+}
+
+#[track_caller]
+pub(super) fn check_remaining(left: Option<Duration>, grant: &Grant) -> Result<(), Failed> {
+    let left = take!(left, Some(left) => left, "expected a remaining time, got");
     check!(
         !left.is_zero() && left <= grant.ttl,
         "got {left:?} remaining, expected more than zero and at most the TTL of {:?}",
-        grant.ttl
-    );
-    let left = holder.remaining;
-    check!(
-        left.is_none_or(|left| left <= grant.ttl),
-        "got {left:?} remaining for the holder, expected at most its TTL of {:?}",
         grant.ttl
     );
     Ok(())
