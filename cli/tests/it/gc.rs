@@ -51,3 +51,23 @@ fn doctor_notes_many_records() {
     let ran = bench.ran(&["doctor"]);
     assert!(ran.stdout.contains("LH023 note: the store has at least 1000 names with fenced"), "{ran:?}");
 }
+
+#[test]
+fn names_are_counted_through_a_quorum_and_a_migration() {
+    let bench = Bench::new();
+    let [a, b, c, from, to] =
+        ["a", "b", "c", "from", "to"].map(|file| format!("sqlite://{}", bench.path(&format!("{file}.db"))));
+    assert_eq!(bench.ran(&["--store", &from, "run", "j", "true"]).code, 0);
+    let prepared = bench.ran(&["migrate", "prepare", "--from", &from, "--to", &to]);
+    assert_eq!(prepared.code, 0, "{prepared:?}");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    for url in [format!("quorum:?node={a}&node={b}&node={c}"), prepared.stdout.trim().to_owned()] {
+        runtime.block_on(async {
+            let client = leasehold::client(&url).await.expect("connected");
+            let lease = client.lock("j").acquire().await.expect("free");
+            assert!(client.count_records(10, crate::common::SOON).await[0] > 0, "{url}");
+            lease.complete().await.expect("held");
+            client.shutdown(crate::common::SOON).await;
+        });
+    }
+}

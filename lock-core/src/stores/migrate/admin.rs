@@ -235,6 +235,14 @@ impl LeaseAdmin for MigratingBackend {
         Ok(removed)
     }
 
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        let mut most = None;
+        for side in self.locked().await? {
+            most = most.max(self.admin(side).count_names(enough).await?);
+        }
+        Ok(most)
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.admin(Side::Source).prepare().await?;
         self.admin(Side::Target).prepare().await

@@ -230,6 +230,10 @@ impl LeaseAdmin for SideStore {
         call!(self.admin => forget_fenced(name, mark))
     }
 
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        call!(self.admin => count_names(enough))
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         call!(self.admin => prepare())
     }

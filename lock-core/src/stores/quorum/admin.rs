@@ -95,6 +95,14 @@ impl LeaseAdmin for QuorumBackend {
         Ok(self.nodes.of_majority(OP, None, said.await)?.into_iter().sum())
     }
 
+    async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
+        const OP: &str = "count";
+        self.refuse_closed(OP)?;
+        let said =
+            self.nodes.ask_all(1, |store| async move { admin(&*store, OP)?.count_names(enough).await });
+        Ok(self.nodes.of_majority(OP, None, said.await)?.into_iter().flatten().max())
+    }
+
     async fn prepare(&self) -> Result<(), BackendError> {
         self.refuse_closed("prepare")?;
         let said = self.nodes.ask_all(1, |store| async move { admin(&*store, "prepare")?.prepare().await });
