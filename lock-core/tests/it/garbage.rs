@@ -8,7 +8,8 @@ use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, RecordKind, Schedule, Token, Watchdog,
+    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, RecordKind,
+    Schedule, Token, Watchdog,
 };
 
 use crate::period_keys::{Stepped, large, released_runs, values};
@@ -172,6 +173,16 @@ async fn a_permit_that_is_taken_at_any_step_of_a_collection_is_counted() -> Resu
         permit.complete().await?;
     }
     unreachable!("a collection ends")
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_caller_outlasts_the_guard_of_a_killed_collection() -> Result<(), Error> {
+    let store = TestStore::on_tokio_clock();
+    let (client, now) = (store.client(), store.watchdog().context().now());
+    let guard =
+        AcquireRequest::new(name("leasehold:limit/n"), OwnerId::random(), Duration::from_secs(6), now);
+    assert!(matches!(client.backend().acquire(&guard).await?, Attempt::Granted(_)));
+    Ok(client.lock("n").limit(2).try_acquire().await?.complete().await?)
 }
 
 #[tokio::test]

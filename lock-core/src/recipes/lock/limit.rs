@@ -194,7 +194,7 @@ impl LimitRecord {
     /// The limit for `caller`, and its bytes. Stores the caller's own if the semaphore is [unused](Self::is_unused) or was just
     /// reset.
     pub(super) async fn settle(&self, caller: Caller) -> Result<(Limit, Vec<u8>), Error> {
-        let give_up = self.client.now() + self.client.0.operation_timeout;
+        let give_up = self.guard_deadline();
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         let mut patient_until = None;
         loop {
@@ -248,6 +248,11 @@ impl LimitRecord {
 
     fn guard_settings(&self) -> Settings {
         readers::internal(&self.client, &Settings::new().ttl(Duration::MAX))
+    }
+
+    /// The end of a wait for the guard. It outlasts a dead client's guard, and a series of other changes.
+    fn guard_deadline(&self) -> BootTime {
+        self.client.now() + self.guard_settings().ttl + self.client.0.operation_timeout
     }
 
     /// Runs `change` on the current record under the guard. None if another client holds that.
@@ -323,7 +328,7 @@ impl LimitRecord {
         {
             return Ok(Collected::InUse);
         }
-        // A caller that arrives during the removal waits for one operation timeout, and the removal repeats this check.
+        // A caller that arrives during the removal has to wait, and the removal repeats this check.
         if self.client.now().since(began) * 4 > LeaseClient::OPERATION_TIMEOUT {
             return Ok(Collected::InUse);
         }
@@ -402,8 +407,7 @@ impl LimitRecord {
 
     /// Replaces the record by what `change` makes of it.
     async fn update(&self, change: impl Fn(Option<Limit>) -> Option<Limit> + Sync) -> Result<(), Error> {
-        // It outlasts a dead client's guard, and a series of other changes.
-        let give_up = self.client.now() + self.guard_settings().ttl + self.client.0.operation_timeout;
+        let give_up = self.guard_deadline();
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         let write = async |guard: &Lease, old: Option<Limit>| match change(old) {
             Some(new) => self.write(guard, self.write_key(guard, LAST_SET, new).await?).await.map(drop),
