@@ -2,6 +2,7 @@
 //!
 //! It does not take the lock, which would make a job that does not wait skip its run. A writer raises a record's mark before
 //! it reads, so a removal at a mark that was read before the lock was seen free takes nothing from a later holder.
+//! A run that is recorded after its lease has ended can be removed, and then repeats.
 
 use super::period_keys::Keys;
 use super::period_record::Record;
