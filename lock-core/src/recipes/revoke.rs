@@ -575,7 +575,19 @@ impl PendingRevoke {
     pub async fn force_out(&self, keep_for: Duration) -> Result<(Released, Duration), BackendError> {
         let force =
             Force { client: &self.client, by: &self.by, reason: &self.reason, keep_for, fences: true };
-        force.out(&self.client.follow(&self.holders).await?).await
+        let mut holders = self.client.follow(&self.holders).await?;
+        // `untold_revoke` could not read the store, which does not know a native reader's `NAME#reader-K`.
+        if let [untold] = &holders[..]
+            && untold.is_group
+            && matches!(untold.lease.slot_of(), Some((_, HoldMode::Shared)))
+        {
+            let mut readers = self.client.holders(&untold.lease).await?.holders;
+            readers.retain(|reader| reader.view.is_shared && reader.has_token(untold.view.token));
+            if !readers.is_empty() {
+                holders = readers;
+            }
+        }
+        force.out(&holders).await
     }
 }
 

@@ -54,6 +54,25 @@ async fn a_readers_lease_means_that_reader_alone() -> Result<(), Error> {
 }
 
 #[tokio::test]
+async fn an_untold_revocation_forces_out_the_native_reader_with_that_lease() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.client();
+    let lock = client.lock("n").shared();
+    let _readers = (lock.acquire().await?, lock.acquire().await?);
+    let seen = client.holders(&name("n")).await?;
+    let (one, other) = (&seen.holders[0], &seen.holders[1]);
+    let request = RevokeRequest::new(one.lease.clone(), one.view.token, S, "alice", "test");
+    let pending = client.untold_revoke(request);
+    assert_eq!(pending.look().await?, RevokeStanding::Waiting);
+    let forced = pending.force(Duration::ZERO).await?;
+    assert!(matches!(forced, Released::Released), "{forced:?}");
+    assert_eq!(pending.look().await?, RevokeStanding::Ended);
+    let left = client.holders(&name("n")).await?.holders;
+    assert_eq!(left.iter().map(|holder| &holder.lease).collect::<Vec<_>>(), [&other.lease]);
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_slot_is_kept_for_the_groups_ttl_and_the_name_for_the_whole_time() -> Result<(), Error> {
     let store = TestStore::new()?.exclusive_only();
     let client = store.client();
