@@ -176,6 +176,31 @@ async fn a_permit_that_is_taken_at_any_step_of_a_collection_is_counted() -> Resu
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_client_removes_the_limits_that_it_has_stopped_using() -> Result<(), Error> {
+    const TEN_MINUTES: Duration = Duration::from_secs(600);
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let client = store.client();
+        let semaphore = |name: &str| client.lock(name).limit(2).ttl(TEN_MINUTES);
+        for name in (0..20).map(|index| format!("user-{index}")).chain(["set".to_owned()]) {
+            semaphore(&name).run(async |_| ()).await?;
+        }
+        client.set_limit(&name("set"), 3).await?;
+        let held = semaphore("held").acquire().await?;
+        for _ in 0..6 {
+            semaphore("busy").run(async |_| ()).await?;
+            store.pass(TEN_MINUTES).await;
+            assert!(fenced(&client).await?.contains(&"leasehold:limit/busy".to_owned()));
+        }
+        let kept = ["busy", "held", "set"].map(|name| format!("leasehold:limit/{name}"));
+        assert_eq!(fenced(&client).await?, kept);
+        held.complete().await?;
+        store.pass(TEN_MINUTES * 6).await;
+        assert_eq!(fenced(&client).await?, ["leasehold:limit/set"]);
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_caller_outlasts_the_guard_of_a_killed_collection() -> Result<(), Error> {
     let store = TestStore::on_tokio_clock();
     let (client, now) = (store.client(), store.watchdog().context().now());

@@ -11,9 +11,10 @@ mod timeout;
 mod validate;
 
 use std::any::Any;
+use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use crate::engine::acquire::handover::Handover;
@@ -51,6 +52,8 @@ pub(crate) struct ClientInner {
     pub(crate) token_marks: TokenMarks,
     /// The state that all revocation listeners of this client share. The first one creates it.
     pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// The semaphores whose limits it will remove, and whether each was used since the last pass. None while no pass is due.
+    pub(crate) semaphores: Mutex<Option<HashMap<LeaseName, bool>>>,
     /// What the handshake measured; zero before.
     round_trip_nanos: AtomicU64,
     closed: AtomicBool,
@@ -95,6 +98,7 @@ impl LeaseClient {
             waited: Waited::default(),
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),
+            semaphores: Mutex::default(),
             round_trip_nanos: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }))

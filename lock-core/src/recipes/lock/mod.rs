@@ -10,6 +10,7 @@ mod calendar;
 mod collect;
 mod election;
 mod error;
+mod idle_limits;
 mod limit;
 mod once;
 mod period;
