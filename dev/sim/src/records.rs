@@ -233,4 +233,34 @@ impl RecordStore for Connection {
         };
         self.ask("swap", swap).await
     }
+
+    async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
+        let from = from.to_owned();
+        let list = move |records: &Records| {
+            let contents = records.lock();
+            let present = contents.range(from..).filter(|(_, writes)| !writes.is_empty());
+            present.map(|(key, _)| key.clone()).take(limit).collect::<Vec<_>>()
+        };
+        self.ask("list", list).await
+    }
+
+    async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
+        let (process, key, expected) = (self.process, key.to_owned(), expected.to_owned());
+        let delete = move |records: &Records| {
+            let is_current = records
+                .lock()
+                .get(&key)
+                .and_then(|it| it.last())
+                .is_some_and(|(_, last)| last.id == expected);
+            let is_deleted = is_current && records.delete(&key);
+            if is_deleted && key.starts_with("values/") && key.ends_with("#limit") {
+                Counts::add("limit removed");
+            }
+            if let Some(log) = &records.log {
+                log(format_args!("p{process} deletes {key:?}: {is_deleted}"));
+            }
+            is_deleted
+        };
+        self.ask("delete", delete).await
+    }
 }

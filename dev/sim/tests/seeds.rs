@@ -83,6 +83,16 @@ fn a_short_search_serves_waiters_through_the_record_layer() {
 }
 
 #[test]
+fn a_collector_removes_a_limit() {
+    for scenario in [Scenario::Waiting, Scenario::WaitingRecords] {
+        // Only these seeds can have a collector.
+        let mut seeds = (0..400).filter(|seed| (15..22).contains(&(seed % 29)));
+        let is_removed = seeds.any(|seed| passes(scenario, seed..seed + 1).of("limit removed") > 0);
+        assert!(is_removed, "no limit removed in {}", scenario.name());
+    }
+}
+
+#[test]
 fn a_reader_that_loses_its_gate_during_a_request_outlasts_the_outage() {
     assert_eq!(simulate_behind(573, Some(Modes::Emulated), |backend| backend).violation, None);
 }

@@ -4,16 +4,20 @@ use std::fmt::{self, Debug};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Facets,
-    Fenced, FencedStore, FencedValue, Grant, Inspection, LeaseBackend, LeaseName, Observe, Order, Profile,
-    QueueEntries, QueueEntry, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue,
-    Waiter, Wakeup, Wakeups, Watcher, async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Effect,
+    ErrorKind, Facets, Fenced, FencedStore, FencedValue, ForceRelease, Grant, Inspection, LeaseAdmin,
+    LeaseBackend, LeaseName, Observe, Order, Page, Profile, QueueEntries, QueueEntry, ReleaseRequest,
+    Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue, Waiter, Wakeup, Wakeups, Watcher,
+    async_trait,
 };
 
 use super::bell::{Bell, Session};
 use super::plan::Workload;
 use super::store::{Queues, Server, Store, Subscriber, ready};
+use crate::counts::Counts;
 use crate::net::Net;
 
 static PROFILE: Profile = Profile::new("sim")
@@ -34,6 +38,8 @@ pub(super) struct Link {
     timeout: Duration,
     /// Whether it offers [`Observe`].
     observes: bool,
+    /// Whether it offers what garbage collection needs.
+    collects: bool,
     /// Set if its waiters block on their predecessors.
     session: Option<Arc<Session>>,
 }
@@ -58,6 +64,7 @@ impl Link {
             context,
             timeout,
             observes,
+            collects: workload.collector.is_some(),
             session: has_bell.then(|| Arc::new(Session { store: store.clone(), process })),
         }
     }
@@ -128,6 +135,10 @@ impl LeaseBackend for Link {
         facets.convert = Some(self);
         facets.grants_permits = true;
         facets.observe = self.observes.then_some(self);
+        if self.collects {
+            facets.admin = Some(self);
+            facets.movable = Some(self);
+        }
         facets
     }
 
@@ -174,11 +185,75 @@ impl FencedStore for Link {
 
     async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         let place = (name.clone(), prefix.to_owned());
-        self.ask("list", place, |server, (name, prefix)| ready(server.memory.list(name, prefix))).await
+        self.ask("list", place, |server, (name, prefix)| {
+            ready(FencedStore::list(&server.memory, name, prefix))
+        })
+        .await
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
         self.ask("purge", name.clone(), move |server, name| ready(server.memory.purge(name, token))).await
+    }
+}
+
+/// Only fenced values are collected: the server keeps a copy of the queues, which a sweep would outdate.
+#[async_trait]
+impl LeaseAdmin for Link {
+    async fn list(&self, _: &str, _: &Page) -> Result<Vec<Inspection>, BackendError> {
+        Err(not_simulated("list"))
+    }
+
+    async fn force_release(&self, _: &ForceRelease) -> Result<Released, BackendError> {
+        Err(not_simulated("force_release"))
+    }
+
+    async fn raise_floor(&self, _: Option<&LeaseName>, _: Token) -> Result<(), BackendError> {
+        Err(not_simulated("raise_floor"))
+    }
+
+    async fn raise_epoch(&self) -> Result<u64, BackendError> {
+        Err(not_simulated("raise_epoch"))
+    }
+
+    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+        let forget = move |server: &mut Server, name: &LeaseName| {
+            let is_removed = ready(server.memory.forget_fenced(name, mark))?;
+            if is_removed && name.as_str().ends_with("#limit") {
+                Counts::add("limit removed");
+            }
+            Ok(is_removed)
+        };
+        self.ask("forget", name.clone(), forget).await
+    }
+
+    async fn prepare(&self) -> Result<(), BackendError> {
+        Err(not_simulated("prepare"))
+    }
+
+    async fn probe(&self) -> Result<(), BackendError> {
+        Err(not_simulated("probe"))
+    }
+}
+
+fn not_simulated(op: &'static str) -> BackendError {
+    // why: nothing is sent.
+    BackendError::new(ErrorKind::Unsupported, Effect::None, "sim", op, "this operation is not simulated")
+}
+
+#[async_trait]
+impl Movable for Link {
+    async fn epoch(&self) -> Result<u64, BackendError> {
+        self.ask("epoch", (), |server, _| ready(Movable::epoch(&server.memory))).await
+    }
+
+    fn fenced_names(&self) -> NameStream<'_> {
+        let names = self.ask("fenced_names", (), |server, _| {
+            let mut names: Vec<LeaseName> = ready(server.memory.fenced_names().try_collect())?;
+            // Runs must repeat, whatever order the store has.
+            names.sort_unstable();
+            Ok(names)
+        });
+        names.map_ok(|names| stream::iter(names).map(Ok::<_, BackendError>)).try_flatten_stream().boxed()
     }
 }
 

@@ -66,6 +66,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "native reader joined a group",
     "semaphore full",
     "limit mismatch",
+    "limit removed",
     "several permits held",
     "permit granted beside a lowered limit",
     "downgraded",
@@ -166,6 +167,7 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let mut rng = fastrand::Rng::with_seed(seed);
     let modes = if let Setup::Memory(modes, _) = setup { modes } else { None };
     let (plan, mut workload) = plan::draw(&mut rng, modes);
+    workload.draw_collector(seed);
     let mut cluster = Cluster::new(plan, rng);
     let (store, recorder) =
         (Store::new(&cluster, Queues::of(seed), logs_calls), Recorder::new(&cluster.time));
@@ -176,6 +178,9 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
             (cluster.plan.store, cluster.plan.wall_steps) = (Kind::Records, None);
             let (mut records, store) = (Records::draw(&mut cluster, workload.timeout), store.clone());
             records.defect = defect;
+            if workload.collector.is_some() {
+                (records.options.can_list, records.options.collects_in_background) = (true, false);
+            }
             if records.options.profile().shared == Declared::No {
                 workload.emulate_all();
             }

@@ -46,6 +46,16 @@ pub(super) struct Workload {
     pub(super) timeout: Duration,
     /// Whether the store can inspect and watch several names at once.
     pub(super) observes: bool,
+    /// Only with one does the store offer admin operations.
+    pub(super) collector: Option<Collector>,
+}
+
+/// The process that collects garbage beside its tasks.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Collector {
+    pub(super) process: usize,
+    /// Of its pauses.
+    pub(super) seed: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +78,16 @@ pub(super) struct Host {
 }
 
 impl Workload {
+    /// Gives about a quarter of the runs with a semaphore a collector. Draws nothing from the run's own generator.
+    pub(super) fn draw_collector(&mut self, seed: u64) {
+        // These remainders spare the seeds that tests name for their histories.
+        if (15..22).contains(&(seed % 29)) && self.hosts.iter().any(|host| host.kinds.contains(&Kind::Permit))
+        {
+            let mut rng = Rng::with_seed(!seed);
+            self.collector = Some(Collector { process: rng.usize(..self.hosts.len()), seed: rng.u64(..) });
+        }
+    }
+
     /// For a store that has no modes of its own.
     pub(super) fn emulate_all(&mut self) {
         self.modes = Modes::Emulated;
@@ -133,6 +153,7 @@ pub(super) fn draw(rng: &mut Rng, modes: Option<Modes>) -> (Plan, Workload) {
         // A reader makes dozens of calls within one operation timeout.
         timeout: Duration::from_secs(rng.u64(3..=4)),
         observes: rng.u32(..3) > 0,
+        collector: None,
     };
     if kinds.contains(&Kind::SetLimit) {
         // Room for a lower limit that is not a pause.

@@ -40,6 +40,22 @@ pub(super) fn spawn_tasks(
         };
         process.spawn(Arc::new(task).run(Rng::new(), has_crashed));
     }
+    if let Some(collector) = workload.collector.filter(|it| it.process == number) {
+        let rng = Rng::with_seed(collector.seed ^ recorder.now());
+        let (client, context) = (process.client.clone(), process.context.clone());
+        process.spawn(collect(client, context, workload.pace, rng));
+    }
+}
+
+/// Collects garbage for about as long as the other tasks run.
+async fn collect(client: LeaseClient, context: BackendContext, pace: u64, mut rng: Rng) {
+    for _ in 0..6 {
+        context.sleep(Duration::from_nanos(rng.u64(..pace * 2))).await;
+        if let Err(error) = client.collect_garbage().await {
+            assert!(error.is_outage(), "garbage collection failed: {error}");
+            Counts::add("collection failed");
+        }
+    }
 }
 
 struct Task {
