@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    Declared, Fenced, Happening, HoldMode, Holder, Lease, LeaseName, LeaseState, LostCause, Released,
+    Declared, Error, Fenced, Happening, HoldMode, Holder, Lease, LeaseName, LeaseState, LostCause, Released,
     RenewError, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, StepError,
     Supervisor, Token,
 };
@@ -13,6 +13,7 @@ use tokio::task::JoinHandle;
 use super::SOON;
 use super::lock::lock;
 use crate::case::{check, take};
+use crate::earlier::earlier_node;
 use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
@@ -161,6 +162,35 @@ pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<
     revocation(remaining).force(Duration::ZERO).await?;
     let seen = b.client.inspect(&name).await?;
     check!(seen.holders.is_empty(), "expected a free name after the last reader, got {seen:?}");
+    Ok(())
+}
+
+/// Forcing out a reader that neither renews nor releases lets a writer in at once, whether the reader is native or emulated.
+pub(crate) async fn forcing_a_dead_reader_admits_a_writer(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    if !has_readers(&a) {
+        return Ok(());
+    }
+    let has_both = a.profile().shared == Declared::Yes && a.profile().joint_renewal == Declared::Yes;
+    let emulating = if has_both { Some(earlier_node(&bench).await?) } else { None };
+    for node in [Some(&a), emulating.as_ref()].into_iter().flatten() {
+        let name = bench.name();
+        let dead = lock(node, &name).shared().acquire().await?;
+        node.store.set(Op::Renew, Fate::DropRequest);
+        let writer = lock(&b, &name);
+        let early = answered(bench.flowing(writer.try_acquire()).await)?;
+        dead.check()?;
+        check!(matches!(early, Err(Error::Held { .. })), "expected `Held` beside a reader, got {early:?}");
+
+        let holders = b.client.holders(&name).await?.holders;
+        let forced = b.client.revocation(holders, b.long_ttl(), BY, REASON).force(Duration::ZERO).await?;
+        check!(matches!(forced, Released::Released), "expected `Released` for the reader, got {forced:?}");
+        let writer = writer.wait(SOON * 2);
+        let next = bench.flowing(writer.acquire()).await?;
+        check!(next.token() > dead.token(), "expected a token above that of {dead:?}, got {next:?}");
+        next.complete().await?;
+        node.store.set(Op::Renew, Fate::Pass);
+    }
     Ok(())
 }
 
