@@ -253,7 +253,7 @@ impl RecordStore for Connection {
                 .and_then(|it| it.last())
                 .is_some_and(|(_, last)| last.id == expected);
             let is_deleted = is_current && records.delete(&key);
-            if is_deleted && key.starts_with("values/") && key.ends_with("#limit") {
+            if is_deleted && key.starts_with("values/") && key.contains("limit") {
                 Counts::add("limit removed");
             }
             if let Some(log) = &records.log {

@@ -218,7 +218,7 @@ impl LeaseAdmin for Link {
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         let forget = move |server: &mut Server, name: &LeaseName| {
             let is_removed = ready(server.memory.forget_fenced(name, mark))?;
-            if is_removed && name.as_str().ends_with("#limit") {
+            if is_removed && name.as_str().contains("limit") {
                 Counts::add("limit removed");
             }
             Ok(is_removed)
