@@ -84,6 +84,8 @@ struct World {
     phase: AtomicU64,
     /// Cuts the source off for the workers that look at it.
     is_cut: AtomicBool,
+    /// Asks the keeper to end its lease.
+    must_let_go: AtomicBool,
     next: AtomicU64,
 }
 
@@ -251,7 +253,8 @@ async fn work(world: Arc<World>, is_back: bool, stop: Arc<AtomicBool>, seed: u64
             world.write(&client, at, &lease).await;
             if keeps {
                 let is_over = || stop.load(Ordering::Relaxed) || phase != world.phase.load(Ordering::Relaxed);
-                while lease.check().is_ok() && !is_over() {
+                while lease.check().is_ok() && !is_over() && !world.must_let_go.swap(false, Ordering::Relaxed)
+                {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
             } else {
@@ -352,6 +355,12 @@ impl Coordinator {
                 Ok(Moved::Waiting(Waiting::Clients { .. } | Waiting::Strangers { .. })) => {
                     tokio::time::sleep(Duration::from_millis(50)).await;
                 }
+                // The last coordinator died in a copy. Only the keeper's lease would not end by itself.
+                Ok(Moved::Waiting(Waiting::InterruptedCopy { name })) => {
+                    let is_kept = name == self.world.names[CONTENDED as usize].0;
+                    self.world.must_let_go.store(is_kept, Ordering::Relaxed);
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
                 Ok(other) => panic!("{other:?}"),
                 Err(MigrationError::Store(e)) if e.is_retryable() => {}
                 // A dead holder's lock is still there from the attempt that was taken back.
@@ -389,6 +398,7 @@ pub(crate) async fn there_and_back(urls: [String; 2]) {
         counted: Counted::default(),
         phase: AtomicU64::new(0),
         is_cut: AtomicBool::new(false),
+        must_let_go: AtomicBool::new(false),
         next: AtomicU64::new(0),
     };
     for is_second in [false, true] {
