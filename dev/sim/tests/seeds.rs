@@ -131,6 +131,11 @@ fn a_change_of_a_limit_outlasts_a_series_of_others() {
 }
 
 #[test]
+fn a_caller_on_a_slow_link_lets_a_waiter_store_their_limit() {
+    passes(Scenario::WaitingRecords, 179_870_797_805_402..179_870_797_805_403);
+}
+
+#[test]
 fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
     repeats(Scenario::Standby, 0..3);
     let counts = passes(Scenario::Standby, 0..40);

@@ -17,7 +17,7 @@ use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, InvalidLock, Lock, names_of};
-use crate::engine::acquire::{FIRST_WAIT, Waiting, readers};
+use crate::engine::acquire::{Waiting, readers};
 use crate::{
     BackendError, BootTime, Contention, Effect, Fenced, FencedStore, HoldMode, Inspection, Lease,
     LeaseClient, LeaseName, Permits, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
@@ -196,18 +196,15 @@ impl LimitRecord {
     pub(super) async fn settle(&self, caller: Caller) -> Result<(Limit, Vec<u8>), Error> {
         let give_up = self.guard_deadline();
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
-        let mut patient_until = None;
         loop {
             if let Some(found) = self.read_stored().await?.filter(|(found, _)| found.admits(caller)) {
                 return Ok(found);
             }
             let adopt = async |guard: &Lease, old: Option<Limit>| self.adopt(guard, old, caller).await;
             let adopted = self.guarded(adopt).await;
-            if caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. })) {
-                let until = *patient_until.get_or_insert(self.client.now() + FIRST_WAIT);
-                if self.outwait_queue(caller, until).await? {
-                    continue;
-                }
+            let is_refused = caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. }));
+            if is_refused && self.outwait_queue(caller, give_up).await? {
+                continue;
             }
             if let Some(limit) = adopted? {
                 // If an earlier release has written it meanwhile, the attempt is outdated once more.
@@ -222,7 +219,7 @@ impl LimitRecord {
     }
 
     /// Waits while only the queue keeps the limit in use: its waiters may have joined under an earlier limit, and not have seen
-    /// this one yet. Returns whether `caller` should try again.
+    /// this one yet, and then need the guard to change it. Returns whether `caller` should try again.
     async fn outwait_queue(&self, caller: Caller, until: BootTime) -> Result<bool, BackendError> {
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
         while self.client.now() < until {
