@@ -35,6 +35,11 @@ pub struct Reservation {
 }
 
 impl Reservation {
+    /// Whether readers have made it write an entry.
+    pub fn is_made(&self) -> bool {
+        self.entry.is_some()
+    }
+
     /// Writes or extends the entry, if readers have refused an exclusive request.
     ///
     /// # Cancel safety

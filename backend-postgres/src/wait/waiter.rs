@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leasehold_backend_common::queue_waiter::{self, Place, Policy, Reservation};
-use leasehold_core::{AcquireRequest, BackendError, Contention, Mode, Waiter, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, BootTime, Contention, Mode, Waiter, async_trait};
 
 use crate::core::Store;
 use crate::lease::released::Hint;
@@ -31,11 +31,18 @@ pub(super) struct Waiting {
     pub(super) store: Arc<Store>,
     pub(super) request: AcquireRequest,
     polls: Polls,
+    /// When the current poll began.
+    woke_at: Option<BootTime>,
 }
 
 impl Waiting {
     pub(super) fn new(store: &Arc<Store>, request: &AcquireRequest) -> Self {
-        Waiting { store: Arc::clone(store), request: request.clone(), polls: Polls::new(store) }
+        Waiting {
+            store: Arc::clone(store),
+            request: request.clone(),
+            polls: Polls::new(store),
+            woke_at: None,
+        }
     }
 
     async fn enqueue(&self, place: &mut Place) -> Result<bool, BackendError> {
@@ -53,7 +60,9 @@ impl Waiting {
 impl Policy for Waiting {
     async fn update(&mut self, place: &mut Place) -> Result<bool, BackendError> {
         let Some(entry) = &mut place.entry else {
-            return self.enqueue(place).await;
+            let has_place = self.enqueue(place).await?;
+            self.woke_at.take_if(|_| has_place);
+            return Ok(has_place);
         };
         if self.store.hub.is_crowded() {
             entry.leave().await;
@@ -74,8 +83,12 @@ impl Policy for Waiting {
             let queue = Arc::new(Queue::new(&self.store));
             reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
         }
-        let pause = self.polls.next_pause(&self.store, seen);
+        // A reservation would not outlive a longer pause.
+        let took =
+            self.woke_at.take().filter(|_| !reservation.is_made()).map(|at| self.store.now().since(at));
+        let pause = self.polls.next_pause(&self.store, seen, took.unwrap_or_default());
         self.store.context.sleep(pause).await;
+        self.woke_at = Some(self.store.now());
     }
 
     fn notified(&self) {

@@ -4,6 +4,7 @@
 //! it has no listener, or a grant is unmarked. Polls signal only if they find a change.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use leasehold_backend_common::listen::Subscription;
@@ -39,6 +40,7 @@ impl Observe for PostgresBackend {
             is_armed: false,
             poll_at: None,
             polls: Polls::new(&store),
+            poll_took: Duration::ZERO,
             retries: PollWaiter::new(store.context.clone()),
             store,
         }))
@@ -69,6 +71,7 @@ struct Watching {
     poll_at: Option<BootTime>,
     /// The backoff without a listener.
     polls: Polls,
+    poll_took: Duration,
     /// The backoff with one, while a grant is unmarked.
     retries: PollWaiter,
 }
@@ -99,7 +102,7 @@ impl Watching {
         let unknown = Contention::default();
         let pause = match self.subscription {
             Some(_) => self.retries.next_pause(&unknown),
-            None => self.polls.next_pause(&self.store, &unknown),
+            None => self.polls.next_pause(&self.store, &unknown, self.poll_took),
         };
         self.store.now() + pause
     }
@@ -153,8 +156,9 @@ impl Watcher for Watching {
             if is_woken || self.store.now() < at {
                 return;
             }
+            let began = self.store.now();
             let has_ended = self.poll().await;
-            self.poll_at = None;
+            (self.poll_at, self.poll_took) = (None, self.store.now().since(began));
             if has_ended {
                 return;
             }
