@@ -31,7 +31,7 @@ pub(super) struct Waiting {
     pub(super) store: Arc<Store>,
     pub(super) request: AcquireRequest,
     polls: Polls,
-    /// When the current poll began.
+    /// When the current poll began, or the look that found no room.
     woke_at: Option<BootTime>,
 }
 
@@ -60,8 +60,9 @@ impl Waiting {
 impl Policy for Waiting {
     async fn update(&mut self, place: &mut Place) -> Result<bool, BackendError> {
         let Some(entry) = &mut place.entry else {
+            let began = self.woke_at.take().unwrap_or_else(|| self.store.now());
             let has_place = self.enqueue(place).await?;
-            self.woke_at.take_if(|_| has_place);
+            self.woke_at = (!has_place).then_some(began);
             return Ok(has_place);
         };
         if self.store.hub.is_crowded() {
