@@ -14,16 +14,26 @@ use crate::call::Call;
 use crate::format::{META, Meta, StoredToken};
 use crate::queue::State;
 
+/// A nearer client can take and free a name between every read and write of a distant one. After this many such grants the
+/// attempt is refused, so that its caller joins the queue, or picks another slot or permit.
+const PASSED_MAX: u32 = 4;
+
 impl Call<'_> {
     pub(crate) async fn acquire(&mut self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let (client, name, owner) = (self.client, &request.name, request.owner);
         let (mut request, mut was_written) = (request.clone(), false);
+        let (mut last_token, mut passed) = (None, 0);
         loop {
             let (State { lease: mut seen, queue }, fresh) = match self.arrive(&request).await? {
                 Ok(found) => found,
                 Err(held) => return self.refusal(Attempt::Held(held), was_written),
             };
             let own = seen.live().filter(|record| record.owner == Some(owner)).map(|record| record.token);
+            let token = seen.record.as_ref().map(|record| record.token);
+            passed += u32::from(last_token.replace(token).is_some_and(|last| last < token));
+            if passed >= PASSED_MAX && own.is_none() && !was_written && !request.is_joint {
+                return Ok(Attempt::Held(Contention::default()));
+            }
             let cached = *client.meta.lock();
             // Readers adopt a joint token before the last read, and a seal may have been lifted.
             let needs_fresh = cached.is_sealed() || (request.is_joint && seen.slot.version.is_some());

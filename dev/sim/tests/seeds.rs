@@ -136,6 +136,11 @@ fn a_caller_on_a_slow_link_lets_a_waiter_store_their_limit() {
 }
 
 #[test]
+fn a_distant_reader_gives_up_the_slot_that_a_near_one_keeps_taking() {
+    passes(Scenario::WaitingRecords, 179_870_797_809_808..179_870_797_809_809);
+}
+
+#[test]
 fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
     repeats(Scenario::Standby, 0..3);
     let counts = passes(Scenario::Standby, 0..40);
