@@ -17,7 +17,7 @@ use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 
 use super::{Error, InvalidLock, Lock, names_of};
-use crate::engine::acquire::{Waiting, readers};
+use crate::engine::acquire::{FIRST_WAIT, Waiting, readers};
 use crate::{
     BackendError, BootTime, Contention, Effect, Fenced, FencedStore, HoldMode, Inspection, Lease,
     LeaseClient, LeaseName, Permits, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
@@ -26,6 +26,8 @@ use crate::{
 const CURRENT: &str = Semaphore::LIMIT_KEY;
 /// A copy of the last limit that was set or reset, which restores the dropped fields of the other key.
 const LAST_SET: &str = "set";
+/// How many turns at the guard a refused caller gives a waiter to store another limit. Other callers take turns too.
+const GUARD_TURNS: u32 = 8;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limit {
@@ -196,15 +198,23 @@ impl LimitRecord {
     pub(super) async fn settle(&self, caller: Caller) -> Result<(Limit, Vec<u8>), Error> {
         let give_up = self.guard_deadline();
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
+        let mut patient_until = None;
         loop {
+            let began = self.client.now();
             if let Some(found) = self.read_stored().await?.filter(|(found, _)| found.admits(caller)) {
                 return Ok(found);
             }
             let adopt = async |guard: &Lease, old: Option<Limit>| self.adopt(guard, old, caller).await;
             let adopted = self.guarded(adopt).await;
-            let is_refused = caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. }));
-            if is_refused && self.outwait_queue(caller, give_up).await? {
-                continue;
+            if caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. })) {
+                let now = self.client.now();
+                let patience = FIRST_WAIT.max(now.since(began) * GUARD_TURNS);
+                if self
+                    .outwait_queue(caller, *patient_until.get_or_insert(give_up.min(now + patience)))
+                    .await?
+                {
+                    continue;
+                }
             }
             if let Some(limit) = adopted? {
                 // If an earlier release has written it meanwhile, the attempt is outdated once more.
