@@ -141,6 +141,12 @@ fn a_distant_reader_gives_up_the_slot_that_a_near_one_keeps_taking() {
 }
 
 #[test]
+fn a_distant_reader_that_cannot_join_a_group_gives_up() {
+    let counts = passes(Scenario::WaitingRecords, 179_870_797_807_130..179_870_797_807_131);
+    assert_eq!(counts.of("reader outrun by other readers' groups"), 1);
+}
+
+#[test]
 fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
     repeats(Scenario::Standby, 0..3);
     let counts = passes(Scenario::Standby, 0..40);

@@ -258,6 +258,10 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
         if request.began < history.quiet_from {
             continue;
         }
+        if check.was_outrun(request) {
+            Counts::add("reader outrun by other readers' groups");
+            continue;
+        }
         check.quiet_end(request)?;
         match request.kind {
             _ if request.is_try() => check.refusal(request)?,
@@ -352,6 +356,19 @@ impl Liveness<'_> {
             );
         }
         Ok(())
+    }
+
+    /// Whether a reader gave up in time, on a store without a queue, because groups came and went faster than it can join one.
+    fn was_outrun(&self, request: &Request) -> bool {
+        let Request { kind, is_native, end, began, ended, wait, .. } = request;
+        if *kind != Kind::Reader || *is_native || self.bounds.is_fifo || *end != End::Outage {
+            return false;
+        }
+        let is_meanwhile =
+            |other: &&Request| other.kind == Kind::Reader && (*began..*ended).contains(&other.served);
+        let served = self.rivals(request).filter(is_meanwhile).count() as u64;
+        let took = ended - began;
+        took <= wait + self.bounds.recovery && served * self.bounds.round_trip * 4 >= took
     }
 
     /// Without faults no call fails, and a wait ends on time.
