@@ -38,10 +38,6 @@ const TEXT_PER_RECORD: usize = 320;
 /// Beyond this, encoding and parsing literals takes longer than the round trip that they save.
 const TEXT_MAX: usize = 256 << 10;
 
-/// The start of a [`Row`]. Every read checks `read_only`, because a failover or a proxy can turn the primary into a replica.
-const SELECT_STATE: &str = "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)) AS t, \
-    CAST(CONCAT(@@global.read_only, @@global.innodb_read_only) NOT IN ('00', 'OFF0', 'OFFOFF') AS SIGNED) AS o";
-
 fn literal(bytes: impl AsRef<[u8]>) -> String {
     let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
     let digits: String =
@@ -133,17 +129,14 @@ impl Table {
     }
 
     fn select_sql(&self, keys: &[String]) -> String {
+        // Every read checks `read_only`, because a failover or a proxy can turn the primary into a replica.
         format!(
-            "{SELECT_STATE}, r.name, r.version, r.body FROM (SELECT 1) one LEFT JOIN `{}` r ON r.name IN ({})",
+            "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), \
+             CAST(CONCAT(@@global.read_only, @@global.innodb_read_only) NOT IN ('00', 'OFF0', 'OFFOFF') AS SIGNED), \
+             r.name, r.version, r.body FROM (SELECT 1) one LEFT JOIN `{}` r ON r.name IN ({})",
             self.name,
             keys.iter().map(literal).collect::<Vec<_>>().join(", ")
         )
-    }
-
-    /// As [`Table::select_sql`] for one key. An aggregate also returns a row if the record is absent, and needs no temporary table.
-    fn select_one_sql(&self, key: &str) -> String {
-        let (table, key) = (&self.name, literal(key));
-        format!("{SELECT_STATE}, {key} AS k, MAX(version), MAX(body) FROM `{table}` WHERE name = {key}")
     }
 
     /// `bytes` is the body's literal, or a placeholder.
@@ -226,7 +219,7 @@ impl RecordStore for Table {
     ) -> Result<(Written, Option<Reading>), StoreError> {
         // The write has committed before the read takes its snapshot.
         let (write, keys) = (self.write_sql(key, expected, body, &literal(&body.bytes)), [then.to_owned()]);
-        let sql = format!("{write}; {}", self.select_one_sql(then));
+        let sql = format!("{write}; {}", self.select_sql(&keys));
         if PACKET_OVERHEAD + sql.len() > self.packet_bytes_max.min(TEXT_MAX) {
             return Ok((self.write(key, expected, body).await?, None));
         }

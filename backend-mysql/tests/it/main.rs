@@ -161,12 +161,6 @@ async fn an_acquire_takes_two_requests_and_still_sees_a_floor_that_is_raised_bet
     let both = async { tokio::join!(backend.acquire(&request), raise).0 };
     let attempt = tokio::time::timeout(Duration::from_secs(60), both).await.expect("the write is held");
     assert!(matches!(&attempt, Ok(Attempt::Granted(grant)) if grant.token > floor), "{attempt:?}");
-
-    // `meta` now exists. Only the first read needs a join, for which the server builds a temporary table.
-    backend.release(&ReleaseRequest::new(request.claim(), request.sent_at)).await.expect("released");
-    let joins = link.always(When::request().containing("LEFT JOIN"), Action::Watch);
-    assert!(matches!(backend.acquire(&self::request()).await, Ok(Attempt::Granted(_))));
-    assert_eq!(joins.hits(), 1);
 }
 
 #[tokio::test]

@@ -3,14 +3,10 @@
 -- $1 to $3 as there  $4 the mark, or ''
 -- Also returns the bell of the previous entry, or else of the holder, if a session has it.
 UPDATE leasehold.leases AS l
-   SET queue = CASE
-           -- A newcomer behind a live first entry only appends. Every refresh drops the expired entries.
-           WHEN l.queue[1] BETWEEN w.first AND w.last AND cardinality(l.queue) < 1024
-                AND strpos(array_to_string(l.queue, ','), w.ticket) = 0 THEN l.queue || w.entry
-           ELSE (SELECT CASE WHEN w.entry = ANY (q.live) OR cardinality(q.live) >= 1024 THEN q.live ELSE q.live || w.entry END
-                   FROM (SELECT ARRAY(SELECT CASE WHEN right(e, 8) = w.ticket THEN w.entry ELSE e END
-                                        FROM unnest(l.queue) AS e
-                                       WHERE right(e, 8) = w.ticket OR e BETWEEN w.first AND w.last) AS live OFFSET 0) AS q) END,
+   SET queue = (SELECT CASE WHEN w.entry = ANY (q.live) OR cardinality(q.live) >= 1024 THEN q.live ELSE q.live || w.entry END
+                  FROM (SELECT ARRAY(SELECT CASE WHEN right(e, 8) = w.ticket THEN w.entry ELSE e END
+                                       FROM unnest(l.queue) AS e
+                                      WHERE right(e, 8) = w.ticket OR e BETWEEN w.first AND w.last) AS live OFFSET 0) AS q),
        waited = l.waited OR $4 = ''
   FROM (SELECT n.now, n.ticket, n.now::text AS first, (n.now + {entry_ms_max})::text AS last,
                (n.now + $3)::text || $4 || n.ticket AS entry

@@ -52,8 +52,7 @@ if at then
   write_queue(KEYS[4], queue)
   forget(KEYS[4], ticket)
   -- A client that takes permits one by one waits for the queue's lease, whether or not a permit is free.
-  -- A grant from further back changes nothing for the first waiter.
-  local head = at == 1 and string.sub(queue, 2, 9) or ''
+  local head = string.sub(queue, 2, 9)
   if head ~= '' and (not string.find(head, '^%u') or needed_by(KEYS[4], head) <= room) then
 --include notify.lua
     notify(KEYS[4], head)
