@@ -256,7 +256,9 @@ fn blocked_signals_are_heard_and_the_command_has_the_callers_mask() {
     assert_eq!((few >> 16 & 1, few >> 11 & 1, few >> 14 & 1), (1, 1, 0), "CHLD, USR2, TERM of {few:x}");
     // Real-time signals are the command's alone: 34 to 64.
     let all = mask(&finish_started(with_blocked(&bench, SigSet::all(), &look)));
-    assert_eq!(all >> 33, 0x7fff_ffff, "{all:x}");
+    // The static binary's C library keeps 34 for itself, as glibc does with 32 and 33.
+    let reserved = u64::from(std::env::var_os("LEASEHOLD_TEST_DIST").is_some());
+    assert_eq!(all >> 33, 0x7fff_ffff - reserved, "{all:x}");
 
     let holder = bench.start(&["w", "--", "sh", "-c", "echo up >held; exec sleep 60"]);
     bench.written("held");
