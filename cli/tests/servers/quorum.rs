@@ -80,10 +80,12 @@ fn restarted_nodes_return_after_max_ttl_with_the_newest_values() {
     let (bench, servers) = (Bench::new(), servers(3));
     let store = init(&bench, &url(&servers, "?max_ttl=3s"));
     servers.iter().for_each(|server| _ = server.must(["SAVE"]));
+    // Only a majority is sure to have a write, and now the third node belongs to every majority.
+    servers[0].kill();
     assert_eq!(step(&bench, &store, "first"), "first");
     let before = token(&bench, &store);
 
-    // A majority loses the step.
+    // A majority returns without the step.
     let began = Instant::now();
     servers[..2].iter().for_each(|server| server.restart(Keep::Data).expect("restarted"));
     loop {

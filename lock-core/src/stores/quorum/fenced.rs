@@ -274,8 +274,12 @@ impl Nodes {
             return Err(error(ErrorKind::ConfigInvalid, message));
         }
         let said = self.ask_each(1, |nodes, node| {
-            let (name, bytes) = (name.clone(), Arc::clone(&bytes));
-            async move { nodes.as_member(node, nodes.replica(node, &name)?.save(round, &bytes)).await }
+            let (name, bytes, running) = (name.clone(), Arc::clone(&bytes), nodes.running.subscribe());
+            async move {
+                // A slow node's copy is the only one left if the majority restarts from snapshots.
+                let _running = running;
+                nodes.as_member(node, nodes.replica(node, &name)?.save(round, &bytes)).await
+            }
         });
         let stored = self.of_majority(OP, Some(name), said.await).and_then(|_| self.refuse_outdated(began));
         stored.map_err(BackendError::with_unknown_effect)?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::sync::watch;
 
 use super::ballot::Ballot;
 use super::decide::{Countdown, majority, remembers};
@@ -43,6 +44,8 @@ pub(super) struct Nodes {
     pub(super) quarantine: Quarantine,
     pub(super) restarts: Restarts,
     pub(super) checked_ids: CheckedIds,
+    /// Each readmission under way has a receiver, and so has each write of fenced values to a node.
+    pub(super) running: watch::Sender<()>,
 }
 
 /// Answers in the order in which they come, with the node's place.

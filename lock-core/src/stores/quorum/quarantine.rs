@@ -21,8 +21,6 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::watch;
-
 use super::Restart;
 use super::decide::{majority, remembers, seed};
 use super::fenced::floor_of;
@@ -40,8 +38,6 @@ const RECORD: &str = "quarantine";
 const RECORD_LASTS: u32 = 4;
 /// And so long where the node allows it: the only client may be a monthly job.
 const RECORD_WANTED: Duration = Duration::from_secs(100 * 24 * 3600);
-/// A client that closes gives a readmission so long to make progress: all clients may be short-lived.
-const CLOSE_AWAITS: Duration = Duration::from_millis(300);
 /// Under this key the record tells how long it lasts, in milliseconds.
 const LASTS_KEY: &str = "leasehold:lasts-ms";
 /// A node is looked at again after this, if there is nothing to wait for: its record could not be read, or too few others
@@ -58,19 +54,12 @@ pub(super) struct Quarantine {
     /// The longest ttl that clients may ask for.
     pub(super) max_ttl: Duration,
     next: Mutex<Vec<BootTime>>,
-    /// Each readmission under way has a receiver.
-    running: watch::Sender<()>,
 }
 
 impl Quarantine {
     pub(super) fn new(nodes: usize, max_ttl: Duration, margin: Duration) -> Self {
         let lasts = max_ttl + deadline::drift(max_ttl) + margin;
-        Quarantine {
-            lasts,
-            max_ttl,
-            next: Mutex::new(vec![BootTime::ZERO; nodes]),
-            running: watch::Sender::new(()),
-        }
+        Quarantine { lasts, max_ttl, next: Mutex::new(vec![BootTime::ZERO; nodes]) }
     }
 
     /// The longest ttl that nodes must be able to keep a name for.
@@ -106,17 +95,12 @@ impl Nodes {
         if !self.context.may_create() || !self.quarantine.is_due(node, self.context.now()) {
             return;
         }
-        let (nodes, running) = (Arc::clone(self), self.quarantine.running.subscribe());
+        let (nodes, running) = (Arc::clone(self), self.running.subscribe());
         self.context.io().spawn(async move {
             let again = nodes.readmit(node).await.unwrap_or(AGAIN);
             nodes.quarantine.look_at(node, nodes.context.now() + again);
             drop(running);
         });
-    }
-
-    /// Waits a moment for readmissions that are under way. The next client continues what is left of them.
-    pub(super) async fn finish_readmissions(&self) {
-        self.context.timeout(CLOSE_AWAITS, self.quarantine.running.closed()).await;
     }
 
     /// The token and age of a node's record, which is created if it is missing. None if a seal prevents that.

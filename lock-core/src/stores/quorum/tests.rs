@@ -1,17 +1,21 @@
-//! Nodes whose ids could not be read at connect time.
+//! Nodes that are late with their ids, or with a write.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::future::{Either, join, select};
+use tokio::sync::Mutex;
 
 use super::QuorumBackend;
+use super::snapshot::Replica;
 use crate::stores::memory::MemoryBackend;
 use crate::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
-    Inspection, LeaseBackend, LeaseName, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    Token, Waiter, Watchdog,
+    Inspection, LeaseBackend, LeaseName, ManualClock, OwnerId, Profile, ReleaseRequest, Released,
+    RenewAnswer, Renewal, Token, Waiter, Watchdog,
 };
 
 const MAX_TTL: Duration = Duration::from_secs(60);
@@ -21,6 +25,8 @@ const MAX_TTL: Duration = Duration::from_secs(60);
 struct Node {
     store: MemoryBackend,
     is_slow: AtomicBool,
+    /// Writes of fenced values wait while this is locked.
+    writes: Mutex<()>,
 }
 
 #[async_trait]
@@ -61,6 +67,7 @@ impl FencedStore for Node {
         value: &[u8],
         token: Token,
     ) -> Result<Fenced, BackendError> {
+        drop(self.writes.lock().await);
         self.store.put(name, key, value, token).await
     }
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
@@ -83,7 +90,13 @@ async fn connect(nodes: &[Arc<Node>], max_ttl: Duration, watchdog: &Watchdog) ->
 }
 
 async fn founded(watchdog: &Watchdog) -> [Arc<Node>; 3] {
-    let node = |()| Arc::new(Node { store: MemoryBackend::new(watchdog.context()), is_slow: false.into() });
+    let node = |()| {
+        Arc::new(Node {
+            store: MemoryBackend::new(watchdog.context()),
+            is_slow: false.into(),
+            writes: Mutex::new(()),
+        })
+    };
     let nodes = [(); 3].map(node);
     connect(&nodes, MAX_TTL, watchdog).await;
     nodes
@@ -132,4 +145,32 @@ async fn a_member_of_another_quorum_has_no_vote_though_its_ids_were_late() {
     let mixed = connect_without(&nodes[..1], &nodes, MAX_TTL, &watchdog).await;
     let attempt = acquire(&mixed, &watchdog).await;
     assert!(!matches!(attempt, Ok(Attempt::Granted(_))), "a second holder");
+}
+
+/// Otherwise a short-lived client leaves no copy for the case that the faster nodes restart from snapshots.
+#[tokio::test]
+async fn closing_waits_for_the_write_to_a_slow_node() {
+    let clock = ManualClock::new();
+    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+    let name = LeaseName::new("job").expect("legal");
+    let nodes = founded(&watchdog).await;
+    let quorum = connect(&nodes, MAX_TTL, &watchdog).await;
+    let held_up = nodes[2].writes.lock().await;
+
+    // Time passes only during the write, so closing cannot time out.
+    let ticking = pin!(async {
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            clock.advance(Duration::from_millis(1));
+        }
+    });
+    let written = select(quorum.put(&name, "step", b"done", Token::FIRST), ticking).await;
+    assert!(matches!(written, Either::Left((Ok(Fenced::Accepted), _))), "a majority is enough");
+
+    let left_behind = async {
+        quorum.close().await;
+        Replica { store: &nodes[2].store, name: &name }.load().await.expect("in memory")
+    };
+    let ((_, copy), ()) = join(left_behind, async { drop(held_up) }).await;
+    assert!(copy.values.contains_key("step"), "the slow node lacks the write");
 }
