@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{BackendError, ErrorKind};
+use leasehold_core::{BackendError, Backoff, ErrorKind};
 
 use crate::call::Client;
 use crate::pool::Does;
@@ -55,7 +55,7 @@ pub(crate) async fn run(client: &Client) -> Result<(), BackendError> {
             // The steps of a fleet can queue for one object. If each client started over, the queue would only grow.
             Err(error) if error.kind() == ErrorKind::Timeout && sent > 0 && repeats < REPEATS_MAX => {
                 call.read_meta().await?;
-                let pause = client.options.op_timeout.saturating_mul(1 << repeats);
+                let pause = Backoff::new(client.options.op_timeout, Duration::MAX).after(repeats);
                 let pause = (pause / 2).saturating_add(pause.mul_f64(fastrand::f64()));
                 repeats += 1;
                 client.context.restart_timeouts(client.context.now() + pause);

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::BootTime;
+use leasehold_core::{Backoff, BootTime};
 
 /// The backoff begins with this many timeouts in a row. A few lost replies explain fewer.
 const STALLS_MIN: u32 = 4;
@@ -29,6 +29,7 @@ impl Stalls {
 
     pub(crate) fn is_pausing(&self, now: BootTime, timeout: Duration) -> bool {
         let Some(doublings) = self.count.checked_sub(STALLS_MIN) else { return false };
-        now < self.last_at + timeout.saturating_mul(2u32.saturating_pow(doublings).min(PAUSE_TIMEOUTS_MAX))
+        let backoff = Backoff::new(timeout, timeout.saturating_mul(PAUSE_TIMEOUTS_MAX));
+        now < self.last_at + backoff.after(doublings)
     }
 }

@@ -3,11 +3,11 @@
 //! A commit does not say what it changed, so a watcher checks with one statement whether the grants that it saw still stand.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use leasehold_core::{
-    BackendError, BootTime, Contention, Inspection, LeaseName, Observe, PollWaiter, Watcher, async_trait,
+    BackendError, Backoff, BootTime, Contention, Inspection, LeaseName, Observe, PollWaiter, Watcher,
+    async_trait,
 };
 use serde_json::{Value, json};
 
@@ -67,7 +67,7 @@ struct SqliteWatcher {
     /// The grants of the last inspection, as the argument of [`ANY_ENDED`]. None if all names were free.
     taken: Option<Arc<str>>,
     next_look: BootTime,
-    spacing: Duration,
+    spacing: Backoff,
 }
 
 impl SqliteWatcher {
@@ -80,7 +80,7 @@ impl SqliteWatcher {
             names: names.to_vec(),
             taken: None,
             next_look: store.now(),
-            spacing: LOOK_EVERY_MIN,
+            spacing: Backoff::new(LOOK_EVERY_MIN, LOOK_EVERY_MAX),
         }
     }
 
@@ -88,8 +88,12 @@ impl SqliteWatcher {
     async fn has_ended(&mut self, taken: Arc<str>) -> bool {
         let now = self.store.now();
         let was_quiet = now.since(self.next_look) > LOOK_EVERY_MAX;
-        self.spacing = if was_quiet { LOOK_EVERY_MIN } else { (self.spacing * 2).min(LOOK_EVERY_MAX) };
-        self.next_look = now + self.spacing;
+        if was_quiet {
+            self.spacing.reset();
+        } else {
+            self.spacing.next_pause();
+        }
+        self.next_look = now + self.spacing.pause();
         if !self.store.is_there("wait", &self.file) {
             return true;
         }

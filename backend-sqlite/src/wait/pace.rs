@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{BootTime, PollWaiter};
+use leasehold_core::{Backoff, BootTime, PollWaiter};
 
 use crate::wait::signals::{LOOK_EVERY_MAX, LOOK_EVERY_MIN};
 
@@ -56,7 +56,9 @@ impl Pace {
     /// The least time between two looks of a waiter that is told of commits, after the spacing `before`.
     pub(super) fn spacing(&self, before: Duration, now: BootTime) -> Duration {
         let places = self.ahead + 1;
-        (before * 2).min(self.patience(now)).clamp(LOOK_EVERY_MIN * places, LOOK_EVERY_MAX * places)
+        Backoff::new(before, self.patience(now))
+            .after(1)
+            .clamp(LOOK_EVERY_MIN * places, LOOK_EVERY_MAX * places)
     }
 
     /// A delay that is small beside the time for which the queue has stood still.

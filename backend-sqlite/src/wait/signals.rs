@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
-use leasehold_core::{BackendContext, BootTime, Contention, PollWaiter, Wakeup};
+use leasehold_core::{BackendContext, Backoff, BootTime, Contention, PollWaiter, Wakeup};
 
 use crate::core::Store;
 use crate::wait::watch::{Commits, Subscription};
@@ -23,6 +23,7 @@ pub(super) const LOOK_EVERY_MAX: Duration = Duration::from_millis(16);
 /// visible yet: up to this one, which slow disks need.
 const FOLLOW_UP_MIN: Duration = Duration::from_millis(1);
 const FOLLOW_UP_MAX: Duration = Duration::from_millis(64);
+const FOLLOW_UPS: Backoff = Backoff::new(FOLLOW_UP_MIN, FOLLOW_UP_MAX);
 
 /// Releases in this process, commits of any process, and a timer.
 pub(super) struct Signals {
@@ -31,7 +32,7 @@ pub(super) struct Signals {
     commits: Option<Subscription>,
     poll: PollWaiter,
     /// When to look again after a commit.
-    follow_up: Option<Duration>,
+    follow_up: Option<Backoff>,
     /// The last nap, if no release or commit ended it.
     pub(super) lag: Duration,
 }
@@ -61,7 +62,7 @@ impl Signals {
             None => self.commits = None,
             Some(_) if self.follows_commits() => {}
             // A commit since the last look was not counted.
-            Some(commits) => (self.commits, self.follow_up) = (commits.subscribe(), Some(FOLLOW_UP_MIN)),
+            Some(commits) => (self.commits, self.follow_up) = (commits.subscribe(), Some(FOLLOW_UPS)),
         }
     }
 
@@ -99,16 +100,16 @@ impl Signals {
         end: BootTime,
     ) -> bool {
         self.lag = Duration::ZERO;
-        let pause = self.follow_up.unwrap_or_else(|| self.poll.next_pause(seen));
+        let pause = self.follow_up.as_ref().map_or_else(|| self.poll.next_pause(seen), Backoff::pause);
         let until = (self.context.now() + pause).min(end);
         match self.nap(until).await {
             Woken::Release => return false,
-            Woken::Commit => self.follow_up = Some(FOLLOW_UP_MIN),
+            Woken::Commit => self.follow_up = Some(FOLLOW_UPS),
             // A sleep ends early once the watchdog has stopped.
             Woken::Time if self.context.now() < until => return false,
             Woken::Time => {
                 self.lag = pause;
-                self.follow_up = self.follow_up.map(|d| d * 2).filter(|d| *d <= FOLLOW_UP_MAX);
+                self.follow_up.take_if(|pauses| pauses.next_pause() == FOLLOW_UP_MAX);
             }
         }
         // A release wakes through the spacing too; the commits that follow are in the same look.

@@ -19,6 +19,7 @@ use async_trait::async_trait;
 use futures_util::future::{BoxFuture, poll_immediate};
 use tokio::sync::watch;
 
+use crate::kit::backoff::Backoff;
 use crate::types::sync::MutexExt;
 use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter};
 
@@ -89,15 +90,17 @@ impl QueueEntries {
         request: &AcquireRequest,
         context: &BackendContext,
     ) -> QueueEntry {
+        let ttl = request.store_ttl.clamp(QueueEntry::TTL_MIN, QueueEntry::TTL_MAX);
         let mut entry = QueueEntry {
             entries: Arc::clone(self),
             queue,
             claim: request.claim(),
-            ttl: request.store_ttl.clamp(QueueEntry::TTL_MIN, QueueEntry::TTL_MAX),
+            ttl,
             context: context.clone(),
             joining: None,
             refresh_at: BootTime::ZERO,
-            retry: None,
+            retry_at: None,
+            retry_pauses: Backoff::new(RETRY_PAUSE_MIN, ttl / 3),
             is_first: false,
             backoff: None,
         };
@@ -127,8 +130,9 @@ pub struct QueueEntry {
     /// Outlives a cancelled wait, so that the removal cannot overtake it.
     joining: Option<BoxFuture<'static, Result<Duration, BackendError>>>,
     refresh_at: BootTime,
-    /// After a failed refresh: the time of the next one, and the pause before it.
-    retry: Option<(BootTime, Duration)>,
+    /// After a failed refresh: the time of the next one.
+    retry_at: Option<BootTime>,
+    retry_pauses: Backoff,
     is_first: bool,
     /// Set while the queue reports this waiter's turn, or fails, and attempts are refused all the same.
     backoff: Option<PollWaiter>,
@@ -142,7 +146,7 @@ impl QueueEntry {
 
     /// Joins or refreshes, and returns whether an attempt makes sense now.
     async fn refresh(&mut self) -> bool {
-        if self.retry.is_some_and(|(at, _)| self.context.now() < at) {
+        if self.retry_at.is_some_and(|at| self.context.now() < at) {
             return true;
         }
         self.entries.insert(self.claim.owner);
@@ -153,12 +157,12 @@ impl QueueEntry {
         let joined = joining.await;
         self.joining = None;
         let Ok(blocked_for) = joined else {
-            let pause = self.retry.map_or(RETRY_PAUSE_MIN, |(_, pause)| (pause * 2).min(self.ttl / 3));
-            self.retry = Some((self.context.now() + pause, pause));
+            self.retry_at = Some(self.context.now() + self.retry_pauses.next_pause());
             // The waiter polls, and its attempts report what is wrong.
             return true;
         };
-        (self.retry, self.is_first) = (None, blocked_for.is_zero());
+        self.retry_pauses.reset();
+        (self.retry_at, self.is_first) = (None, blocked_for.is_zero());
         if !blocked_for.is_zero() {
             self.refresh_at = self.context.now() + blocked_for.saturating_add(EXPIRY_STEP).min(self.ttl / 3);
             self.backoff = None;

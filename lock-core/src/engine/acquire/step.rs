@@ -29,6 +29,7 @@
 use std::time::Duration;
 
 use crate::engine::modes::REFRESH;
+use crate::kit::backoff::Backoff;
 use crate::types::rng::Jitter;
 use crate::{BootTime, LeaseClient, PollWaiter, Wait};
 
@@ -170,7 +171,7 @@ pub(super) struct WaitState {
     /// The store's last response, the end of the last wait, or the start of the outage that followed.
     answered: BootTime,
     has_failed_since: bool,
-    backoff: Duration,
+    backoff: Backoff,
     /// Whether the store has shown that the caller's permissions suffice for waiting.
     has_waited: bool,
     /// The first and the last of the recent denials. Answers between them do not count: only writes may be denied.
@@ -212,7 +213,7 @@ impl WaitState {
             patience: LeaseClient::OPERATION_TIMEOUT,
             answered: now,
             has_failed_since: false,
-            backoff: BACKOFF_MIN,
+            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             has_waited: false,
             denials: None,
             action: Action::Fail,
@@ -246,7 +247,8 @@ impl WaitState {
 
     /// Ends the current outage.
     fn answered(&mut self, now: BootTime) {
-        (self.answered, self.has_failed_since, self.backoff) = (now, false, BACKOFF_MIN);
+        (self.answered, self.has_failed_since) = (now, false);
+        self.backoff.reset();
     }
 
     /// As [`WaitState::answered`], when the store has made the caller wait.
@@ -430,10 +432,8 @@ impl WaitState {
         if !is_outage || now >= self.deadline() || self.outage_limit.is_some_and(|limit| outage >= limit) {
             return Action::Fail;
         }
-        let pause = Jitter::seeded().shorten(self.backoff, 50);
-        let longest = (outage / OUTAGE_BACKOFF_DIVISOR).clamp(BACKOFF_MAX, OUTAGE_BACKOFF_MAX);
-        self.backoff = (self.backoff * 2).min(longest);
-        Action::BackOff((now + pause).min(self.deadline()))
+        self.backoff.longest = (outage / OUTAGE_BACKOFF_DIVISOR).clamp(BACKOFF_MAX, OUTAGE_BACKOFF_MAX);
+        Action::BackOff((now + self.backoff.next_jittered()).min(self.deadline()))
     }
 }
 

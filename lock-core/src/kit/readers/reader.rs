@@ -9,6 +9,7 @@ use futures_util::future::join;
 use super::group::{Founding, Group, Membership, is_blocking};
 use super::roster::Roster;
 use super::waiter::ReaderWaiter;
+use crate::kit::backoff::Backoff;
 use crate::kit::names::Names;
 use crate::kit::watch::{inspect_many, inspect_one};
 use crate::types::sync::MutexExt;
@@ -23,9 +24,9 @@ const SLOT_TRIES: u32 = 24;
 const SLOT_BITS_MAX: u32 = 16;
 /// Each round sees the name change hands, or pauses.
 const ROUNDS_MAX: u32 = 32;
-/// How long one attempt waits for a state that only other readers cause. Its pauses double from the minimum.
+/// How long one attempt waits for a state that only other readers cause.
 const PATIENCE: Duration = Duration::from_millis(250);
-const PAUSE_MIN: Duration = Duration::from_micros(500);
+const PAUSES: Backoff = Backoff::new(Duration::from_micros(500), Duration::MAX);
 /// On a slow link it waits for so many rounds instead, which outlast another reader's attempt to close the group. If it gave
 /// up earlier, it would close the group in turn, and the two could keep refusing each other.
 const PATIENT_ROUNDS: u32 = 4;
@@ -301,10 +302,10 @@ impl Reader {
         let stays_closed = self.state.locked().closed.is_some();
         let (patience, rounds) = if stays_closed { (Duration::ZERO, 1) } else { (PATIENCE, PATIENT_ROUNDS) };
         let patient_until = self.now() + patience.min(request.store_ttl / 4);
-        let mut pause = PAUSE_MIN;
+        let mut pauses = PAUSES;
         let mut last = Contention::default();
         for _ in 0..ROUNDS_MAX {
-            let is_patient = pause < PAUSE_MIN * (1 << rounds) || self.now() < patient_until;
+            let is_patient = pauses.pause() < PAUSES.after(rounds) || self.now() < patient_until;
             match self.round(request, is_patient).await? {
                 Round::Again => {}
                 Round::Ended(Attempt::Held(seen)) if seen.is_transient => {
@@ -312,8 +313,7 @@ impl Reader {
                     if !is_patient {
                         break;
                     }
-                    self.roster.context.sleep(pause).await;
-                    pause *= 2;
+                    self.roster.context.sleep(pauses.next_pause()).await;
                 }
                 Round::Ended(Attempt::Held(seen)) => return self.refused(seen).await,
                 Round::Ended(granted) => return Ok(granted),
@@ -390,14 +390,13 @@ impl Reader {
         }
         let Some(member) = self.enrol(request, group, renewed).await? else { return Ok(Round::Again) };
         // It has waited for its turn, so only a client that is closing the group can stop it.
-        let mut pause = PAUSE_MIN;
-        while pause < PATIENCE
+        let mut pauses = PAUSES;
+        while pauses.pause() < PATIENCE
             && Roster::is_closing(&self.roster.store.inspect(&self.roster.closing()).await?, group)
         {
-            self.roster.context.sleep(pause).await;
-            pause *= 2;
+            self.roster.context.sleep(pauses.next_pause()).await;
         }
-        let joined = if pause < PATIENCE { self.join(request, member).await? } else { None };
+        let joined = if pauses.pause() < PATIENCE { self.join(request, member).await? } else { None };
         Ok(joined.map_or(Round::Again, Round::Ended))
     }
 
