@@ -92,7 +92,7 @@ pub enum Unit {
     Seconds,
     /// Milliseconds.
     Millis,
-    /// Seconds below 100, and otherwise milliseconds: no client has a timeout below 100 ms or above 100 s.
+    /// Seconds if [`is_seconds_by_size`], and otherwise milliseconds.
     BySize,
     /// Clients disagree, so a bare number is an error.
     Required,
@@ -256,6 +256,11 @@ impl Dialect {
 
 const TLS_CONFLICT: &str = "the store URL switches TLS both on and off: remove the parameter that is wrong";
 
+/// Whether a bare number of unknown unit is seconds: no client has a timeout below 100 ms or above 100 s.
+pub fn is_seconds_by_size(number: f64) -> bool {
+    number < 100.0
+}
+
 /// A timeout as other clients write it: a decimal number, with or without a unit, or Go's `1m30s`. A negative one is zero.
 ///
 /// # Errors
@@ -266,7 +271,7 @@ pub fn duration<V: AsRef<str>>(param: &Param<V>, bare: Unit) -> Result<Duration,
         (None, _) => sum_millis(param.value()).ok_or_else(bad)?,
         (Some(_), Unit::Required) => return Err(bad()),
         (Some(number), Unit::Seconds) => number * 1_000.0,
-        (Some(number), Unit::BySize) if number < 100.0 => number * 1_000.0,
+        (Some(number), Unit::BySize) if is_seconds_by_size(number) => number * 1_000.0,
         (Some(number), Unit::Millis | Unit::BySize) => number,
     };
     Duration::try_from_secs_f64(millis.max(0.0) / 1_000.0).map_err(|_| bad())

@@ -6,7 +6,7 @@ use std::time::Duration;
 use leasehold_backend_common::dialect::Meaning::{
     Alias, Custom, DefaultTimeout, Ignored, Misplaced, Only, Password, Refused, User,
 };
-use leasehold_backend_common::dialect::{Conflict, Dialect, Spelling, Table, Unit};
+use leasehold_backend_common::dialect::{Conflict, Dialect, Spelling, Table, Unit, is_seconds_by_size};
 use leasehold_backend_common::{ConfigError, Param, boolean, timeout};
 
 use crate::config::{MysqlConfig, PARAMS, SslMode};
@@ -121,12 +121,12 @@ impl MysqlConfig {
     }
 }
 
-/// A bare number below 100 is seconds, as in Prisma, PyMySQL and Rails, and zero is no limit. A larger one is milliseconds.
+/// A small bare number is seconds, as in Prisma, PyMySQL and Rails, and zero is no limit. A larger one is milliseconds.
 fn seconds(param: &Param<String>) -> Result<Duration, ConfigError> {
     let time = param.time()?;
     Ok(match param.value().bytes().all(|byte| byte.is_ascii_digit()) {
         true if time.is_zero() => timeout::MAX,
-        true if time < Duration::from_millis(100) => (time * 1_000).min(timeout::MAX),
+        true if is_seconds_by_size(time.as_millis() as f64) => (time * 1_000).min(timeout::MAX),
         _ => time,
     })
 }

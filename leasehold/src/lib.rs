@@ -77,6 +77,8 @@ mod voting;
 
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use leasehold_backend_common::dialect::is_seconds_by_size;
 pub use leasehold_backend_common::did_you_mean;
 #[doc(no_inline)]
 pub use leasehold_core::*;

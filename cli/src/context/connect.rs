@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{BackendContext, ConnectError, LeaseBackend, LeaseClient, StoreUrl, Watchdog};
+use leasehold::{
+    BackendContext, ConnectError, LeaseBackend, LeaseClient, StoreUrl, Watchdog, is_seconds_by_size,
+};
 
 use crate::context::config::{Store, Surroundings, only_reads};
 use crate::context::registry::registry;
@@ -143,8 +145,9 @@ fn warn_absent(url: &StoreUrl) {
 pub(crate) fn given_timeout(store: &Store, names: &[&str]) -> Duration {
     let is_postgres = store.url.scheme().starts_with("postgres");
     let is_mysql = ["mysql", "mariadb"].iter().any(|scheme| store.url.scheme().starts_with(*scheme));
-    let is_seconds =
-        |name: &str, number: u64| name != "op_timeout" && (is_postgres || (is_mysql && number < 100));
+    let is_seconds = |name: &str, number: u64| {
+        name != "op_timeout" && (is_postgres || (is_mysql && is_seconds_by_size(number as f64)))
+    };
     let given = store.url.params().iter().filter(|(name, _)| {
         // Go's name for it.
         names.contains(&if is_mysql && name == "timeout" { "connectTimeout" } else { name.as_str() })
