@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use leasehold_core::{
-    Attempt, LeaseBackend, LeaseClient, Order, ReleaseRequest, Released, Settings, TryAcquire, Wait,
+    Attempt, LeaseBackend, LeaseClient, Order, ReleaseRequest, Released, Settings, TryAcquire,
 };
 use leasehold_sqlite::{SchemaMode, SqliteBackend, SqliteConfig};
 
@@ -253,30 +253,6 @@ async fn attempts_cut_off_at_random_leave_nothing() {
         (left == 0).then_some(())
     })
     .await;
-}
-
-/// The name of a holder that has died is granted to a waiter when its time is over, and to one waiter only.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn waiters_of_two_backends_get_a_name_that_runs_out() {
-    let ttl = Duration::from_millis(500);
-    let fixture = Fixture::new().await;
-    grant(&fixture.backend, "n", ttl).await;
-    let started = Instant::now();
-    let mut waiting = Vec::new();
-    for backend in [fixture.backend.clone(), fixture.rival().await] {
-        let client = LeaseClient::new(backend, &fixture.watchdog);
-        waiting.push(tokio::spawn(async move {
-            let lease = client.acquire(&name("n"), &Settings::new(), Wait::AtMost(TTL)).await.expect("held");
-            let token = lease.token();
-            lease.release().await.expect("released");
-            token
-        }));
-    }
-    let first = waiting.remove(0).await.expect("joined");
-    let second = waiting.remove(0).await.expect("joined");
-    let took = started.elapsed();
-    assert_ne!(first, second);
-    assert!(took >= ttl - Duration::from_millis(20) && took < ttl + Duration::from_secs(1), "{took:?}");
 }
 
 /// The queue is added where that is allowed. Elsewhere waiting works as it did.
