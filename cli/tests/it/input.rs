@@ -115,6 +115,8 @@ fn failures_shorten_only_oversized_words() {
         let ran = bench.ran(args);
         assert!(ran.code != 0 && ran.stderr.contains("é…") && ran.stderr.len() < 2_000, "{ran:?}");
     }
+    let ran = bench.ran(&["doctor", "--store", &format!("sqlite:{}", "x".repeat(3_000))]);
+    assert!(ran.code == 2 && ran.stdout.contains("x…") && ran.stdout.len() < 2_000, "{ran:?}");
     let path = "/missing".repeat(60);
     let ran = bench.ran(&["run", "j", "--", path.as_str()]);
     assert!(ran.code == 127 && ran.stderr.contains(path.as_str()), "{ran:?}");

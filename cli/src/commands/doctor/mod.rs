@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use crate::context::config::Store;
 use crate::context::connect::{Patience, Target, backend, block_on};
 use crate::output::duration::{parse_positive, show};
+use crate::output::excerpt::shortened;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::known;
 use crate::output::show::{millis, to_json_text};
@@ -195,7 +196,7 @@ impl Examination {
             json!({
                 "id": diagnosis.id,
                 "severity": diagnosis.severity.word(),
-                "detail": finding.detail,
+                "detail": shortened(&finding.detail),
                 "meaning": diagnosis.meaning,
                 "advice": diagnosis.advice,
             })
@@ -244,6 +245,6 @@ impl Examination {
                 text.push_str(&format!("  plan: {plan}\n"));
             }
         }
-        text
+        shortened(&text)
     }
 }
