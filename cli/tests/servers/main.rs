@@ -5,6 +5,7 @@ mod common;
 
 mod any_store;
 mod conformance;
+mod cron_page;
 mod etcd;
 mod migration_mistakes;
 mod migration_page;
