@@ -15,6 +15,7 @@
 //! | `leasehold::client` | WARN, or INFO if the leader resigned | `term ended` | `cause`, a word, and `detail`, a sentence; from `Election::run`, no `owner` |
 //! | `leasehold::client` | WARN | `option discarded` | `option`, which `Lock::settings` has reset, and `detail`; no `lease`, `token` or `owner` |
 //! | `leasehold::client` | WARN | `doubtful period` | `detail`: a [`PeriodWarning`](crate::PeriodWarning); no `token`, `owner` or `backend` |
+//! | `leasehold::client` | WARN | `too many semaphores` | `tracked`, and `detail`: the limits of further ones need `gc`; once per process; no `lease`, `token` or `owner` |
 //! | `leasehold::backend` | INFO | `reconnected` | `what`: which connection was re-established; no `lease`, `token` or `owner` |
 //! | `leasehold::quorum` | WARN | `an even number of nodes tolerates no more failures than one fewer` | `nodes`; no `lease` |
 //! | `leasehold::quorum` | WARN | `node has lost its data` | `node`, counted from 1; `out_ms`: how long it does not vote; no `lease`, `token` or `owner` |
@@ -38,6 +39,7 @@ use std::time::Duration;
 use tracing::{info, warn};
 
 const BACKEND: &str = "leasehold::backend";
+const CLIENT: &str = "leasehold::client";
 const QUORUM: &str = "leasehold::quorum";
 
 pub(crate) fn ms(d: Duration) -> u64 {
@@ -49,6 +51,11 @@ pub(crate) fn ms(d: Duration) -> u64 {
 /// this.
 pub fn reconnected(backend: &'static str, what: &str) {
     info!(target: BACKEND, backend, what, "reconnected");
+}
+
+pub(crate) fn too_many_semaphores(backend: &'static str, tracked: usize) {
+    let detail = "the limits of further semaphores stay in the store: run `leasehold gc` regularly";
+    warn!(target: CLIENT, backend, tracked, detail, "too many semaphores");
 }
 
 pub(crate) fn forgot(backend: &'static str, node: usize, out: Duration) {

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
+use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, RecordKind,
-    Schedule, Token, Watchdog,
+    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, MemoryBackend,
+    OwnerId, RecordKind, Schedule, Token, Watchdog,
 };
 
 use crate::period_keys::{Stepped, large, released_runs, values};
@@ -197,6 +198,28 @@ async fn a_client_removes_the_limits_that_it_has_stopped_using() -> Result<(), E
         store.pass(TEN_MINUTES * 6).await;
         assert_eq!(fenced(&client).await?, ["leasehold:limit/set"]);
     }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn under_a_migration_only_a_client_of_the_plain_url_removes_idle_limits() -> Result<(), Error> {
+    let time = TestStore::on_tokio_clock();
+    let context = time.watchdog().context();
+    let [source, target] = [(); 2].map(|()| MemoryBackend::new(context.clone()));
+    let migration = Migration::new(Arc::new(source.clone()), Arc::new(target.clone()), context.clone());
+    let started = migration.expect("movable").step(Goal::Finish { over_strangers: false }).await;
+    assert_eq!(started.expect("answered"), Moved::To(Stage::Both));
+    let both = MigratingBackend::new(Arc::new(source.clone()), Arc::new(target), context).expect("movable");
+    let (moving, plain) =
+        (LeaseClient::new(both, time.watchdog()), LeaseClient::new(source, time.watchdog()));
+    moving.lock("moving").limit(2).run(async |_| ()).await?;
+    plain.lock("plain").limit(2).run(async |_| ()).await?;
+    time.pass(Duration::from_secs(31 * 60)).await;
+    assert_eq!(plain.limit_of(&name("moving")).await?, Some((2, false)));
+    assert_eq!(plain.limit_of(&name("plain")).await?, None);
+
+    let _only = moving.lock("plain").limit(1).acquire().await?;
+    assert!(plain.lock("plain").limit(1).try_acquire().await.is_err_and(|error| error.is_held()));
     Ok(())
 }
 

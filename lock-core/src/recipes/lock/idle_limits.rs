@@ -3,6 +3,7 @@
 //! The removal is that of garbage collection. No call waits for it, and it scans nothing.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use super::Error;
 use super::limit::{Collected, LimitRecord};
 use crate::engine::client::ClientInner;
+use crate::kit::events;
 use crate::types::sync::MutexExt;
 use crate::{BackendContext, ErrorKind, LeaseClient, LeaseName};
 
@@ -20,6 +22,8 @@ const EVERY: Duration = Duration::from_secs(15 * 60);
 const AT_ONCE: usize = 4;
 /// Bounds the memory. Further limits are left to garbage collection.
 const NAMES_MAX: usize = 100_000;
+/// Whether this process has reported that bound.
+static HAS_WARNED: AtomicBool = AtomicBool::new(false);
 
 /// Records a use of the semaphore `name`. The first one starts the passes.
 pub(super) fn note_use(client: &LeaseClient, name: &LeaseName) {
@@ -29,17 +33,27 @@ pub(super) fn note_use(client: &LeaseClient, name: &LeaseName) {
     }
     let mut semaphores = client.0.semaphores.locked();
     let is_first = semaphores.is_none();
-    let names = semaphores.get_or_insert_with(HashMap::new);
-    if let Some(is_recent) = names.get_mut(name) {
-        *is_recent = true;
-    } else if names.len() < NAMES_MAX {
-        names.insert(name.clone(), true);
-    }
+    let must_warn = track(semaphores.get_or_insert_with(HashMap::new), name, &HAS_WARNED);
     drop(semaphores);
+    if must_warn {
+        events::too_many_semaphores(client.profile().name, NAMES_MAX);
+    }
     if is_first {
         let context = client.0.watchdog.context();
         context.io().spawn(passes(Arc::downgrade(&client.0), context.clone()));
     }
+}
+
+/// Marks `name` as recently used. Returns whether it is the first for which there is no room.
+fn track(names: &mut HashMap<LeaseName, bool>, name: &LeaseName, has_warned: &AtomicBool) -> bool {
+    if let Some(is_recent) = names.get_mut(name) {
+        *is_recent = true;
+    } else if names.len() < NAMES_MAX {
+        names.insert(name.clone(), true);
+    } else {
+        return !has_warned.swap(true, Ordering::Relaxed);
+    }
+    false
 }
 
 /// Ends with the client, or when it has no semaphore left.
@@ -86,5 +100,23 @@ async fn remove(client: Weak<ClientInner>, name: LeaseName) {
                 names.remove(&name);
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_first_name_without_room_is_reported() {
+        let (mut names, has_warned) = (HashMap::new(), AtomicBool::new(false));
+        let mut warns = |index: usize| {
+            let name: LeaseName = format!("user-{index}").parse().expect("a name");
+            track(&mut names, &name, &has_warned)
+        };
+        assert!(!(0..NAMES_MAX).chain([0]).any(&mut warns));
+        assert!(warns(NAMES_MAX));
+        assert!(!warns(NAMES_MAX + 1));
+        assert_eq!(names.len(), NAMES_MAX);
     }
 }
