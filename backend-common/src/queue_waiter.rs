@@ -32,12 +32,13 @@ pub struct Place {
 pub struct Reservation {
     entry: Option<QueueEntry>,
     refresh_at: BootTime,
+    expires_at: BootTime,
 }
 
 impl Reservation {
-    /// Whether readers have made it write an entry.
-    pub fn is_made(&self) -> bool {
-        self.entry.is_some()
+    /// Whether its entry may still be in the store. The entry expires once the readers have left.
+    pub fn is_live(&self, now: BootTime) -> bool {
+        now < self.expires_at
     }
 
     /// Writes or extends the entry, if readers have refused an exclusive request.
@@ -66,6 +67,7 @@ impl Reservation {
         let mut lasting = request.clone();
         lasting.store_ttl = QueueEntry::TTL_MAX;
         self.entry = Some(entries.join(queue, &lasting, context).await);
+        self.expires_at = context.now() + QueueEntry::TTL_MAX;
     }
 }
 
@@ -153,6 +155,51 @@ impl<P: Policy> Waiter for QueueWaiter<P> {
         // Both stand for the same entry in the store.
         if let Some(entry) = self.place.entry.as_mut().or(self.reservation.entry.as_mut()) {
             entry.leave().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_core::{Attempt, Claim, LeaseBackend, ManualClock, MemoryBackend, OwnerId, Watchdog};
+
+    use super::*;
+
+    struct Blocked;
+
+    #[async_trait]
+    impl WaitQueue for Blocked {
+        async fn join(&self, _: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
+            Ok(ttl)
+        }
+
+        async fn leave(&self, _: &Claim) -> Result<(), BackendError> {
+            Ok(())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_reservation_lapses_after_the_readers_have_left() {
+        const TTL: Duration = Duration::from_secs(30);
+        let clock = ManualClock::new();
+        let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
+        let context = watchdog.context();
+        let store = MemoryBackend::new(context.clone());
+        let [mut reader, writer] = [(); 2].map(|()| {
+            AcquireRequest::new("job".parse().expect("a name"), OwnerId::random(), TTL, context.now())
+        });
+        reader.mode = Mode::Shared;
+        assert!(matches!(store.acquire(&reader).await, Ok(Attempt::Granted(_))));
+        let Ok(Attempt::Held(read)) = store.acquire(&writer).await else { panic!("a reader has it") };
+
+        let (mut reservation, entries) = (Reservation::default(), Arc::new(QueueEntries::default()));
+        let other = Contention::default();
+        for (seen, is_live) in
+            [(&other, false), (&read, true), (&other, true), (&other, false), (&read, true)]
+        {
+            clock.advance(QueueEntry::TTL_MAX / 2);
+            reservation.keep(seen, &writer, &entries, Arc::new(Blocked), &context).await;
+            assert_eq!(reservation.is_live(context.now()), is_live, "at {:?}", context.now());
         }
     }
 }

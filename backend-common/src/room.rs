@@ -1,7 +1,13 @@
 //! When a waiter must do without a connection, so that holders and the application can log in.
 
+use std::time::Duration;
+
 /// Connections that waiters leave free at least: a holder has two, and its job may run `leasehold fence`.
 const FREE_MIN: i64 = 3;
+/// A pause is this many times as long as the last poll.
+const PAUSE_PER_POLL: u32 = 8;
+/// Below the least that a default lease has left, so that waiters do not all wake at its expiry.
+const STRETCHED_MAX: Duration = Duration::from_secs(16);
 
 /// A waiter that wants to keep a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,9 +30,21 @@ pub fn is_crowded(used: i64, most: i64, guest: Guest) -> bool {
     used.saturating_mul(100) > most.saturating_mul(percent) || most.saturating_sub(used) < FREE_MIN
 }
 
+/// The least pause, before jitter, after a poll that logged in and `took` so long. If a crowd polls faster than the server
+/// answers, its connections pile up.
+pub fn pause_after(took: Duration) -> Duration {
+    took.saturating_mul(PAUSE_PER_POLL).min(STRETCHED_MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pause_grows_with_the_poll_up_to_a_bound() {
+        let polls = [Duration::ZERO, Duration::from_millis(100), Duration::MAX];
+        assert_eq!(polls.map(|took| pause_after(took).as_millis()), [0, 800, 16_000]);
+    }
 
     #[test]
     fn waiters_leave_a_share_of_a_large_server_and_three_connections_of_a_small_one() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::room;
 use leasehold_core::{
     AcquireRequest, BootTime, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue, Waiter, async_trait,
 };
@@ -18,7 +19,7 @@ const PAUSE_WITH_WATCH: Duration = Duration::from_secs(1);
 const PAUSE_WHEN_CROWDED: Duration = Duration::from_millis(250);
 /// A waiter's pause grows with its position, up to this factor.
 const POSITIONS_MAX: usize = 5;
-/// The same if each read takes a login. The longest pause is then 4 s.
+/// The same if each read takes a login. The longest pause is then 4 s, unless reads are slow.
 const POSITIONS_MAX_WHEN_CROWDED: usize = 16;
 /// A client's waiting readers wake each other, so together they poll only as often as this many.
 const POLLING_READERS_MAX: usize = 4;
@@ -34,6 +35,9 @@ pub(crate) struct Poller {
     changed_at: BootTime,
     /// Outlasts a cancelled wait, so that no wake-up is lost.
     is_due: bool,
+    /// When the last read began, and how long it took.
+    read_at: BootTime,
+    took: Duration,
     check_room_at: BootTime,
 }
 
@@ -48,6 +52,8 @@ impl Poller {
             subscription,
             changed_at,
             is_due: false,
+            read_at: changed_at,
+            took: Duration::ZERO,
             check_room_at: changed_at + CHECK_ROOM_EVERY,
         }
     }
@@ -55,6 +61,7 @@ impl Poller {
     /// Completes when a read is due, and at once until [`Poller::done`] is called. `factor` stretches the pause.
     pub(crate) async fn due(&mut self, factor: usize, trusts_watch: bool) {
         if self.is_due {
+            self.read_at = self.client.context.now();
             return;
         }
         let Client { context, options, .. } = &*self.client;
@@ -62,22 +69,30 @@ impl Poller {
             self.check_room_at = context.now() + CHECK_ROOM_EVERY;
             self.client.check_room().await;
         }
-        let least = if self.client.leave_room() { PAUSE_WHEN_CROWDED } else { PAUSE_MIN };
+        let unchanged_for = context.now().since(self.changed_at);
+        let (least, stretched) = match self.client.leave_room() {
+            // Not while the queue moves: the name would stay free for that long after each release.
+            true => (PAUSE_WHEN_CROWDED, room::pause_after(self.took).min(unchanged_for)),
+            false => (PAUSE_MIN, Duration::ZERO),
+        };
         let pause = match trusts_watch && self.subscription.is_live() {
             true => options.poll_interval.max(PAUSE_WITH_WATCH),
             false => {
                 // Without a queue, a waiter has to poll within the tenth of its hold for which a holder yields.
-                let part = context.now().since(self.changed_at) / if options.has_queue { 4 } else { 10 };
+                let part = unchanged_for / if options.has_queue { 4 } else { 10 };
                 let pause = part.min(options.poll_interval).max(least);
-                pause.mul_f64(factor as f64 * (1.0 - fastrand::f64() / 4.0))
+                let jitter = 1.0 - fastrand::f64() / 4.0;
+                pause.mul_f64(factor as f64 * jitter).max(stretched.mul_f64(jitter))
             }
         };
         context.timeout(pause, self.subscription.wakeup.woken()).await;
         self.is_due = true;
+        self.read_at = context.now();
     }
 
     pub(crate) fn done(&mut self, has_changed: bool) {
         self.is_due = false;
+        self.took = self.client.context.now().since(self.read_at);
         if has_changed {
             self.changed_at = self.client.context.now();
         }

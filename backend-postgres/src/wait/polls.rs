@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use leasehold_backend_common::Pauses;
 use leasehold_backend_common::queue_waiter::until_expiry;
 use leasehold_backend_common::reconnect::jittered;
+use leasehold_backend_common::{Pauses, room};
 use leasehold_core::{BootTime, Contention, PollWaiter};
 
 use crate::Pooler;
@@ -12,11 +12,6 @@ use crate::core::Store;
 
 /// Between two attempts that each cost a login.
 static BACKOFF: Pauses = Pauses::between(Duration::from_millis(250), Duration::from_secs(4));
-/// Each login starts a server process. If a crowd polls faster than the server answers, its connections pile up, so a pause
-/// is this many times as long as the last poll.
-const PAUSE_PER_POLL: u32 = 8;
-/// Below the least that a default lease has left, so that waiters do not all wake at its expiry.
-const STRETCHED_MAX: Duration = Duration::from_secs(16);
 /// Behind a pooler, a wait polls on its connection for so long before it gives that up.
 const POOLED_FOR: Duration = Duration::from_secs(1);
 
@@ -50,7 +45,7 @@ impl Polls {
 }
 
 fn longest_pause(count: u32, took: Duration) -> Duration {
-    BACKOFF.after(count).max(took.saturating_mul(PAUSE_PER_POLL).min(STRETCHED_MAX))
+    BACKOFF.after(count).max(room::pause_after(took))
 }
 
 #[cfg(test)]

@@ -85,8 +85,8 @@ impl Policy for Waiting {
             reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
         }
         // A reservation would not outlive a longer pause.
-        let took =
-            self.woke_at.take().filter(|_| !reservation.is_made()).map(|at| self.store.now().since(at));
+        let now = self.store.now();
+        let took = self.woke_at.take().filter(|_| !reservation.is_live(now)).map(|at| now.since(at));
         let pause = self.polls.next_pause(&self.store, seen, took.unwrap_or_default());
         self.store.context.sleep(pause).await;
         self.woke_at = Some(self.store.now());

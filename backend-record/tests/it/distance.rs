@@ -497,6 +497,25 @@ async fn waiters_give_their_connections_back_when_the_application_fills_the_serv
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_waiter_without_room_polls_a_slow_server_less_often() {
+    let far = Far::new(NEAR, 1);
+    let request = || AcquireRequest::new(name(), OwnerId::random(), TTL, far.time.watchdog().context().now());
+    let holder = far.backend().await;
+    granted(holder.acquire(&request()).await).expect("free");
+    far.server.lock().connections += 10;
+    far.server.lock().connections_max = Some(20);
+    let (standby, request) = (far.backend().await, request());
+    let Ok(Attempt::Held(seen)) = standby.acquire(&request).await else { panic!("it is held") };
+    let mut waiter = standby.waiter(&request).await.expect("a waiter");
+    far.server.lock().round_trip = Duration::from_millis(500);
+    far.server.lock().logins = 0;
+    tokio::time::timeout(Duration::from_secs(20), waiter.wait(&seen)).await.expect_err("still held");
+    // The pauses grow to between 3 and 4 s.
+    let logins = far.server.lock().logins;
+    assert!((3..=9).contains(&logins), "{logins} logins");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_timeout_on_a_full_server_costs_no_lease() {
     // The only connection answers late, or one of two never does.
     for (connections, delay) in [(1, Duration::from_secs(3)), (2, Duration::from_secs(3_600))] {

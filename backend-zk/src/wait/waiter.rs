@@ -19,8 +19,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, Either, select};
+use leasehold_backend_common::reconnect::jittered;
+use leasehold_backend_common::room;
 use leasehold_core::{
-    AcquireRequest, Admission, BackendError, Backoff, Contention, PollWaiter, Waiter, async_trait,
+    AcquireRequest, Admission, BackendError, Backoff, BootTime, Contention, PollWaiter, Waiter, async_trait,
 };
 
 use crate::conn::reads::Read;
@@ -65,6 +67,8 @@ pub(crate) struct ZkWaiter {
     own: Option<(Place, Watch)>,
     poll: PollWaiter,
     backoff: Backoff,
+    /// When the last wait ended, and so the last attempt began.
+    woke_at: Option<BootTime>,
     was_notified: bool,
     is_first: bool,
 }
@@ -85,6 +89,7 @@ impl ZkWaiter {
             own: None,
             poll,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            woke_at: None,
             was_notified: false,
             is_first: false,
         };
@@ -201,13 +206,14 @@ impl Waiter for ZkWaiter {
         self.is_first = false;
         let left = seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
         let until = link.now() + left;
+        let took = self.woke_at.take().map_or(Duration::ZERO, |at| link.now().since(at));
         let mut closing = store.closing.subscribe();
         let waiting = async {
             let pause = match self.stand().await {
                 Ok(Stand::Queued) if self.turn().await.is_ok() => return true,
                 Ok(Stand::Yielding) => {
                     store.pool.close_unused(link.now());
-                    self.backoff.next_jittered()
+                    self.backoff.next_jittered().max(jittered(room::pause_after(took)))
                 }
                 // As those do who have no place: a pause, and a look.
                 _ => self.poll.next_pause(seen),
@@ -219,6 +225,7 @@ impl Waiter for ZkWaiter {
         let over = select(link.context.sleep_until(until), is_closing);
         let was_notified = matches!(select(pin!(waiting), over).await, Either::Left((true, _)));
         self.was_notified = was_notified;
+        self.woke_at = Some(link.now());
     }
 
     fn is_blocked(&self) -> bool {
