@@ -78,9 +78,10 @@ impl Need {
     pub const NATIVE_READERS: Need = Need::Fault(Fault::NativeReaders);
     /// [`Need::NATIVE_READERS`] and [`Profile::joint_renewal`]: the store follows [`leasehold_core::ReaderList`].
     pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
+    /// The store has shared locks, native or emulated.
+    pub(crate) const READERS: Need = Need::Fault(Fault::Readers);
 
     // Of the endurance group.
-    pub(crate) const READERS: Need = Need::Fault(Fault::Readers);
     pub(crate) const JITTER: Need = Need::Fault(Fault::Jitter);
     pub(crate) const SIZE: Need = Need::Fault(Fault::Size);
     pub(crate) const DENIAL: Need = Need::Fault(Fault::Denial);

@@ -377,9 +377,9 @@ pub const CASES: &[Case] = cases! {
         => revoke::misjudged_holder_harms_nothing;
     "admin/name_resolves_to_each_holder" needs [Admin, Fenced] proven_by [ReadersShownAsOne]
         => revoke::name_resolves_to_each_holder;
-    "admin/revoking_a_reader_spares_the_others" needs [Admin, Fenced, OwnStore] proven_by [RevokeReachesEveryReader, ForcedReaderEndsGroup]
+    "admin/revoking_a_reader_spares_the_others" needs [Admin, Fenced, OwnStore, Need::READERS] proven_by [RevokeReachesEveryReader, ForcedReaderEndsGroup]
         => revoke::revoking_a_reader_spares_the_others;
-    "admin/forcing_a_dead_reader_admits_a_writer" needs [Admin, Fenced, OwnStore] proven_by [WriterIgnoresReaders]
+    "admin/forcing_a_dead_reader_admits_a_writer" needs [Admin, Fenced, OwnStore, Need::READERS] proven_by [WriterIgnoresReaders]
         => revoke::forcing_a_dead_reader_admits_a_writer;
     "admin/prepare_and_probe_change_nothing" needs [Admin] proven_by [PrepareEmpties]
         => admin::prepare_and_probe_change_nothing;

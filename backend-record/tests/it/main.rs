@@ -144,6 +144,30 @@ async fn a_create_that_arrives_after_a_collection_gets_a_larger_token() {
 }
 
 #[tokio::test]
+async fn an_acquire_that_loses_four_races_is_refused() {
+    /// Takes and frees the name before each write. The record's version counts its grants.
+    fn rival(contents: &mut Contents) {
+        let last = contents.records.get("lease/job").map(|(version, _)| version.parse::<u64>());
+        let grants = last.map_or(1, |last| last.expect("the rival's version") + 1);
+        let free =
+            format!(r#"{{"token":"{grants}","ttl_ns":0,"stamp_us":0,"acquired_unix_ms":0,"info":""}}"#);
+        put(contents, "lease/job", &free);
+        contents.records.get_mut("lease/job").expect("written").0 = grants.to_string();
+        contents.before_lease_write = Some(rival);
+    }
+    for store in [Memory::exact(), Memory::coarse()] {
+        let world = World::of(store);
+        let (client, request) = (world.client().await, world.request());
+        world.store.contents.lock().before_lease_write = Some(rival);
+        assert!(granted(client.acquire(&request).await).is_none());
+        assert_eq!(world.store.contents.lock().records["lease/job"].0, "4");
+
+        world.store.contents.lock().before_lease_write = None;
+        assert!(granted(client.acquire(&request).await).expect("free").token.get() > 4);
+    }
+}
+
+#[tokio::test]
 async fn records_of_format_1_are_read() {
     let world = World::of(Memory::exact());
     let (owner, now_us) = (OwnerId::from_bytes([7; 16]), world.clock.unix_micros());

@@ -125,9 +125,6 @@ pub(crate) async fn name_resolves_to_each_holder(bench: Bench) -> Result<(), Fai
 /// token. The name is free once the last reader is forced out.
 pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
-    if !has_readers(&a) {
-        return Ok(());
-    }
     let name = bench.name();
     let reader = |node: &Node| node.client.lock(&name).ttl(a.ttl()).shared();
     let revocation = |holders| b.client.revocation(holders, b.long_ttl(), BY, REASON);
@@ -168,9 +165,6 @@ pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<
 /// Forcing out a reader that neither renews nor releases lets a writer in at once, whether the reader is native or emulated.
 pub(crate) async fn forcing_a_dead_reader_admits_a_writer(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
-    if !has_readers(&a) {
-        return Ok(());
-    }
     let has_both = a.profile().shared == Declared::Yes && a.profile().joint_renewal == Declared::Yes;
     let emulating = if has_both { Some(earlier_node(&bench).await?) } else { None };
     for node in [Some(&a), emulating.as_ref()].into_iter().flatten() {
