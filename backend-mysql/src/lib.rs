@@ -1,5 +1,9 @@
 //! Leases in a MySQL or MariaDB table. [`leasehold_record`] implements the protocol; this crate reads and swaps rows.
 //!
+//! A waiter keeps its connection only if at most 70% of `max_connections` were in use at its login, and gives it back above 85%.
+//! Otherwise it logs in for each poll, every 250 ms to 4 s by its place in the queue. A login takes about seven round trips with TLS.
+//! A statement waits for another session's lock for a second less than `op_timeout`, and at least one second.
+//!
 //! ```no_run
 //! use leasehold_core::{LeaseClient, Watchdog};
 //! use leasehold_mysql::MysqlConfig;

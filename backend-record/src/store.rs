@@ -32,6 +32,20 @@ pub enum Change {
 /// the watchdog's I/O thread, so they must not block.
 ///
 /// Keys are compared byte for byte. A version is any text that the key has not had before, even before a deletion.
+///
+/// | Optional method | Adds |
+/// |---|---|
+/// | `list`, with `Options::can_list`; or `list_page`, if the store cannot list in order | `list`, `force-release`, `epoch raise`, `init` and migration |
+/// | `delete` | `gc` |
+/// | `read_many`, with `Options::keys_per_read` | fewer requests for waiters, readers and semaphores |
+/// | `replace_many`, with `Options::keys_per_write` | two requests for a batch of renewals |
+/// | `write_then_read` | two requests for an acquire |
+/// | `is_crowded`; `is_overcrowded`, with `Options::has_connection_limit` | waiters that leave connections to others |
+/// | `watch`, with `Options::can_watch` | notifications instead of polling |
+/// | `handshake` | checks of the server when a client connects |
+/// | `prepare`, `examine` | creating the table in `init`, and further checks in `doctor` |
+///
+/// With `Options::has_queue`, readers are kept in the name's record: each has its own TTL, and waits in arrival order.
 #[async_trait]
 pub trait RecordStore: Send + 'static {
     /// Reads a record and the store's time. The result must include every write that completed before this call, so never

@@ -2,6 +2,9 @@
 //!
 //! **Experimental:** it is tested on MinIO, and no real cloud has been tried.
 //!
+//! In an object's key, a name is in base32hex without padding, as `basenc --base32hex | tr -d =` prints it, with a `/` after
+//! every 200 digits.
+//!
 //! ```no_run
 //! use leasehold_core::{LeaseClient, Watchdog};
 //! use leasehold_s3::{Credentials, S3Config, Secret};

@@ -24,6 +24,21 @@ use crate::{
 /// * Every request of a call is bounded in time by the backend's own operation timeout.
 /// * An error reports [`Effect::None`](crate::Effect::None) only if the store provably did not change.
 ///
+/// # Readers and permits
+/// Granting them is optional: the client otherwise builds them from exclusive leases.
+/// `Mode::admit` decides who enters, from the holders and the earlier entries of the queue. Keep `Claim::mode` in each entry, and
+/// wake every waiter whose turn has come.
+///
+/// | | Readers | Permits |
+/// |---|---|---|
+/// | Declare | `Profile::shared` and `reader_keep_for`, beside `joint_renewal` | `Facets::grants_permits` |
+/// | The rules | `ReaderList`, in place of `Record` | those of `Facets::grants_permits`; `Semaphore` has the names |
+/// | Stored as | one record with one token, and a list with each reader's expiry | an exclusive lease per permit |
+/// | A client without the mode | sees a writer | shares the limit, and waits with the lease of the queue's name |
+///
+/// `Profile::refuse` rejects `Mode::Permits`, so check such a request with `refuse_ttl`. In a renewal or a release, `Claim::mode` is
+/// only a hint. The suite holds `shared` to these rules once the store also grants permits.
+///
 /// # Errors
 /// Contention and loss are ordinary results. An error means that the operation did not produce a result, and
 /// its effect says whether the store may have changed:
