@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::net::crypto_provider;
-use leasehold_core::{BackendContext, BackendError};
+use leasehold_core::{BackendContext, BackendError, ErrorKind};
 
 use crate::config::PARAMS;
 use crate::conn::login::Purpose;
-use crate::conn::session::Session;
+use crate::conn::session::{ADVISORY_SESSIONS, Session};
 use crate::conn::tls::{Tunnel, sqlx_has_tls};
 use crate::core::Store;
-use crate::error::behind_pooler;
+use crate::error::{ERRORS, behind_pooler};
 use crate::lease::upkeep;
 use crate::{ConfigError, Host, Mode, Pooler, PostgresConfig, Secret};
 
@@ -28,6 +28,10 @@ impl Store {
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
         config.validate()?;
+        if config.mode == Mode::Advisory && ADVISORY_SESSIONS.is_inherited(()) {
+            let message = "the parent process had mode=advisory sessions open at the fork, and this process keeps their sockets, and so their locks, alive. Connect only after the fork, shut the parent's clients down before the fork, or use mode=rows";
+            return Err(ERRORS.refused("connect", ErrorKind::ConfigInvalid, message));
+        }
         if !crate::sys::HAS_UNIX_SOCKETS {
             refuse_unix_sockets(&config)?;
         }

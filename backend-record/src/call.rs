@@ -43,7 +43,7 @@ impl Client {
     pub(crate) fn new(options: Options, context: BackendContext, connect: Connect) -> Self {
         Client {
             pool: Pool::new(Arc::clone(&connect), context.clone(), &options),
-            id: fastrand::u32(..),
+            id: leasehold_core::unique_u64() as u32,
             meta: Mutex::default(),
             profile: options.profile(),
             sightings: Mutex::new(Sightings::new(options.tolerance())),

@@ -8,8 +8,8 @@
 //! copy of it: `lh:<namespace>:{<number>}:m`, with the smallest number that is in the slot.
 
 use std::ops::Range;
-use std::sync::LazyLock;
 
+use leasehold_core::fork::Lazy;
 use leasehold_core::{LeaseName, Permits, Semaphore};
 
 /// How many slots a cluster has.
@@ -19,7 +19,7 @@ pub(crate) const SLOTS: u16 = 16_384;
 const REQUEST_BYTES_MAX: usize = 512 * 1024;
 
 /// Of each slot the smallest number whose digits are in it.
-static NUMBERS: LazyLock<Vec<u32>> = LazyLock::new(|| {
+static NUMBERS: Lazy<Vec<u32>> = Lazy::new(|| {
     let mut numbers = vec![u32::MAX; usize::from(SLOTS)];
     // Backwards, so that the smallest one stays. The last slot is met at 109,757.
     for number in (0..110_000_u32).rev() {

@@ -3,9 +3,10 @@
 mod member;
 mod movable;
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use leasehold_backend_common::validate;
+use leasehold_core::fork::Lazy;
 use leasehold_core::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
     async_trait,
@@ -22,7 +23,7 @@ use crate::lease::record::{Look, Queue, bad_floor};
 use crate::schema;
 use crate::wait::queue::Sql;
 
-static LIST: LazyLock<Sql> = LazyLock::new(|| Sql::new(include_str!("sql/list.sql")));
+static LIST: Lazy<Sql> = Lazy::new(|| Sql::new(include_str!("sql/list.sql")));
 const FORCE_RELEASE: &str = include_str!("sql/force_release.sql");
 const RAISE_EPOCH: &str = include_str!("sql/raise_epoch.sql");
 const COUNT_NAMES: &str = "SELECT count(*) FROM (SELECT 1 FROM leasehold_leases LIMIT ?1)";

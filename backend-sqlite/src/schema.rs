@@ -20,6 +20,7 @@ use sqlx::{ConnectOptions, Connection, Row as _, SqliteConnection};
 
 use crate::conn::connect::{BUSY_SLICE, Patience};
 use crate::conn::file::find_existing;
+use crate::conn::fork::tracked;
 use crate::error::{is_busy, opening, refused};
 use crate::lease::record::bad_floor;
 use crate::{SchemaMode, SqliteConfig};
@@ -82,6 +83,7 @@ pub(crate) async fn mode_for_reading(
         .busy_timeout(BUSY_SLICE)
         .pragma("trusted_schema", "OFF")
         .disable_statement_logging();
+    let options = tracked(op, &options)?;
     let patience = Patience { context: context.clone(), until: context.now() + config.busy_timeout };
     loop {
         let look = async {

@@ -83,7 +83,9 @@ pub use leasehold_backend_common::did_you_mean;
 #[doc(no_inline)]
 pub use leasehold_core::*;
 // Only these get a page here, so that the list stays short.
-pub use leasehold_core::{Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend};
+pub use leasehold_core::{
+    Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend, fork_count,
+};
 #[cfg(feature = "etcd")]
 pub use leasehold_etcd as etcd;
 #[cfg(all(feature = "etcd-no-provider", not(feature = "etcd")))]

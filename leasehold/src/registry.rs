@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::migrate::{safeguard_after, with_min_epoch};
-use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseClient, Watchdog};
+use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBackend, LeaseClient, Watchdog};
 
 use crate::demand::{self, Demand};
 use crate::error::{ConnectError, OpenError, RegistryError};
@@ -205,6 +205,18 @@ impl Registry {
         url: StoreUrl,
         context: BackendContext,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
+        if context.is_inherited() {
+            let message = "this watchdog belongs to the process that forked this one. Use Watchdog::global, or start a new one in this process";
+            // why: nothing was sent.
+            return Err(BackendError::new(
+                ErrorKind::ConfigInvalid,
+                Effect::None,
+                "leasehold",
+                "connect",
+                message,
+            )
+            .into());
+        }
         let (url, demands) = demand::taken(url)?;
         let (min_epoch, url) = (url.min_epoch()?, url.without_param(epoch::PARAM));
         let backend = match self.on_absent {

@@ -1,9 +1,12 @@
 //! The stores of this build: one factory each.
 
-use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use leasehold_core::{BackendContext, LeaseBackend, MemoryBackend};
+use leasehold_core::fork::Static;
+use leasehold_core::{
+    BackendContext, BackendError, Effect, ErrorKind, LeaseBackend, MemoryBackend, fork_count,
+};
 
 use crate::error::ConnectError;
 use crate::registry::RegistryBuilder;
@@ -75,7 +78,8 @@ where
 
 /// `memory://name`: the same store for every watchdog of this process that names it.
 fn memory(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
-    static STORES: Mutex<Option<HashMap<String, MemoryBackend>>> = Mutex::new(None);
+    /// Each with the fork count of its process.
+    static STORES: Static<BTreeMap<String, (u64, MemoryBackend)>> = Static::new(BTreeMap::new());
     refuse_unknown(url, &[])?;
     if url.user_info()?.is_some() {
         return Err(UrlError::Shape("a memory store has no user and password: write memory://name").into());
@@ -88,13 +92,17 @@ fn memory(url: &StoreUrl, context: BackendContext) -> Result<Arc<dyn LeaseBacken
     if !matches!(url.path(), "" | "/") {
         return Err(UrlError::Shape("a memory store has no path: write memory://name").into());
     }
-    let mut stores = STORES.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-    let backend = stores
-        .get_or_insert_default()
-        .entry(name)
-        .or_insert_with(|| MemoryBackend::new(context.clone()))
-        .shared_with(context);
-    Ok(Arc::new(backend))
+    let (forks, mut stores) = (fork_count(), STORES.locked());
+    let (made_at, backend) =
+        stores.entry(name).or_insert_with(|| (forks, MemoryBackend::new(context.clone())));
+    if *made_at != forks {
+        let message = "the parent process had this memory store at the fork, and a copy would not exclude it. Use a store that processes share, such as sqlite://, or another name";
+        // why: the store was not touched.
+        return Err(
+            BackendError::new(ErrorKind::ConfigInvalid, Effect::None, "memory", "connect", message).into()
+        );
+    }
+    Ok(Arc::new(backend.shared_with(context)))
 }
 
 /// `sqlite:///abs/path.db`, `sqlite://rel.db`, `sqlite:rel.db`.

@@ -123,8 +123,13 @@ pub use tokio_util::sync::CancellationToken;
 #[allow(deprecated)]
 pub use types::deprecated::SuspendDetector;
 pub use types::error::{BackendError, Effect, ErrorKind};
+#[doc(hidden)]
+pub use types::fork;
+pub use types::fork::fork_count;
 pub use types::hold_mode::HoldMode;
 pub use types::holder::{HolderInfo, HolderInfoError};
 pub use types::name::{LeaseName, NameError};
+#[doc(hidden)]
+pub use types::owner::unique_u64;
 pub use types::token::{Token, TokenError};
 pub use types::{deadline, invariants};

@@ -8,7 +8,8 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
-use leasehold_core::BackendError;
+use leasehold_core::fork::Opened;
+use leasehold_core::{BackendError, unique_u64};
 use sqlx::postgres::{PgConnection, PgListener, PgRow};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 
@@ -20,7 +21,10 @@ use crate::conn::server::Server;
 use crate::conn::settings::set_up;
 use crate::error::{Does, Spoiled, connecting, is_locked, is_retried, native, spoils, strange};
 use crate::statements::{Literal, PgQuery};
-use crate::{Host, Pooler, SslMode};
+use crate::{Host, Mode, Pooler, SslMode};
+
+/// The sessions whose locks are leases.
+pub(crate) static ADVISORY_SESSIONS: Opened<()> = Opened::new();
 
 /// A connection whose session is ours.
 pub(crate) struct Session {
@@ -40,6 +44,8 @@ struct Connection {
     /// None only during the drop.
     inner: Option<PgConnection>,
     _in_use: InUse,
+    /// Its mark in [`ADVISORY_SESSIONS`].
+    _advisory: Option<Arc<()>>,
 }
 
 impl Deref for Connection {
@@ -100,12 +106,14 @@ impl Session {
         host: &Host,
         purpose: Purpose,
     ) -> Result<Self, BackendError> {
-        let mark = format!("{:016x}", fastrand::u64(..));
+        let mark = format!("{:016x}", unique_u64());
         let (config, in_use) = (&conn.config, conn.in_use());
+        let is_advisory = config.mode == Mode::Advisory && purpose == Purpose::Lock;
+        let _advisory = is_advisory.then(|| ADVISORY_SESSIONS.mark(()));
         let is_encrypted = config.ssl_mode_of(host) != SslMode::Disable;
         let connected = log_in(conn, host, purpose, &mark, |options| async move { options.connect().await });
         let inner = Some(connected.await.map_err(|e| connecting(op, is_encrypted, e))?);
-        let mut connection = Connection { inner, _in_use: in_use };
+        let mut connection = Connection { inner, _in_use: in_use, _advisory };
         let mut text = greeting(conn);
         if conn.is_new() && purpose != Purpose::Renewals {
             text = format!("{text}; {}", conn.statements.look_sql());

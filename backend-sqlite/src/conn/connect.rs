@@ -6,6 +6,7 @@ use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind};
 use sqlx::ConnectOptions;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteJournalMode, SqliteSynchronous};
 
+use crate::conn::fork::tracked;
 use crate::error::{is_busy, opening, refused};
 use crate::{SqliteConfig, sys};
 
@@ -66,6 +67,7 @@ pub(crate) async fn connect(
     options: &SqliteConnectOptions,
     patience: &Patience,
 ) -> Result<SqliteConnection, BackendError> {
+    let options = tracked(op, options)?;
     loop {
         match options.connect().await {
             Ok(mut connection) => {

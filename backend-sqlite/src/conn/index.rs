@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 
+use leasehold_core::fork::Static;
 use leasehold_core::{BackendError, ErrorKind};
-use parking_lot::Mutex;
 
 use crate::error::refused;
 use crate::sys;
@@ -31,10 +31,10 @@ impl Index {
     /// [`ErrorKind::Unavailable`] when the connections cannot have the one that others find at the path.
     pub(crate) fn of(op: &'static str, place: &Place, opened: &Identity) -> Result<Arc<Index>, BackendError> {
         /// By device and inode of the database.
-        static OPEN: Mutex<BTreeMap<(u64, u64), Weak<Index>>> = Mutex::new(BTreeMap::new());
+        static OPEN: Static<BTreeMap<(u64, u64), Weak<Index>>> = Static::new(BTreeMap::new());
         // Who has read has made it: if none is there, this process has a removed one.
         let Some(shm) = opened.shm else { return Err(removed(op, &place.shm)) };
-        let mut open = OPEN.lock();
+        let mut open = OPEN.locked();
         match open.get(&opened.database).and_then(Weak::upgrade) {
             Some(index) if index.0 == shm => Ok(index),
             Some(_) => Err(removed(op, &place.shm)),

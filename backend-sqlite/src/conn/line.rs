@@ -30,6 +30,7 @@ use tokio::sync::{OwnedMutexGuard, oneshot, watch};
 use crate::SCHEME;
 use crate::conn::driven::Driven;
 use crate::conn::file::Compared;
+use crate::conn::fork::tracked;
 use crate::error::{closed, cut_off, is_broken, opening, refused};
 use crate::sys::files::{Identity, Place};
 
@@ -270,7 +271,7 @@ fn crashed(op: &'static str) -> BackendError {
 
 impl Connector {
     async fn connect(&self, op: &'static str) -> Result<SqliteConnection, BackendError> {
-        let made = self.options.connect().await.map_err(|e| opening(op, e))?;
+        let made = tracked(op, &self.options)?.connect().await.map_err(|e| opening(op, e))?;
         let (identity, place) = &self.expected;
         if let Compared::Changed(what) = identity.compare(place, op)? {
             return Err(refused(op, ErrorKind::Unavailable, format!("{what}: retry")));

@@ -3,5 +3,6 @@
 pub(crate) mod connect;
 mod driven;
 pub(crate) mod file;
+pub(crate) mod fork;
 pub(crate) mod index;
 pub(crate) mod line;

@@ -9,10 +9,11 @@
 //! * One renewal of a batch exhausts its epoch: found out one by one ([`Store::renew_all`]).
 
 use std::collections::HashSet;
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use futures_util::FutureExt as _;
+use leasehold_core::fork::Lazy;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, Grant, LeaseName,
     Mode, ReleaseRequest, RenewAnswer, Renewal, Token,
@@ -29,12 +30,11 @@ use crate::lease::record::{Look, Queue, Standing};
 use crate::wait::queue::Sql;
 
 /// Bare, because each call hashes and copies the text.
-static ACQUIRE: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/acquire.sql"))));
-static RELEASE: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/release.sql")));
-static RENEW: LazyLock<String> = LazyLock::new(|| bare(include_str!("../sql/renew.sql")));
-static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(bare(include_str!("../sql/look.sql"))));
-pub(super) static LOOK_MANY: LazyLock<Sql> =
-    LazyLock::new(|| Sql::new(bare(include_str!("../sql/look_many.sql"))));
+static ACQUIRE: Lazy<Sql> = Lazy::new(|| Sql::new(bare(include_str!("../sql/acquire.sql"))));
+static RELEASE: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/release.sql")));
+static RENEW: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/renew.sql")));
+static LOOK: Lazy<Sql> = Lazy::new(|| Sql::new(bare(include_str!("../sql/look.sql"))));
+pub(super) static LOOK_MANY: Lazy<Sql> = Lazy::new(|| Sql::new(bare(include_str!("../sql/look_many.sql"))));
 const RAISE_FLOOR: &str = include_str!("../sql/raise_floor.sql");
 const SIGHT: &str = include_str!("../sql/sight.sql");
 
@@ -74,13 +74,14 @@ fn acquire_sql(file: &File) -> &'static str {
 fn release_sql() -> &'static str {
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteReleaseIgnoresOwner) {
-        static DEFECT: LazyLock<String> = LazyLock::new(|| planted(&RELEASE, "owner = ?2", "?2 = ?2"));
+        static DEFECT: std::sync::LazyLock<String> =
+            std::sync::LazyLock::new(|| planted(&RELEASE, "owner = ?2", "?2 = ?2"));
         return &DEFECT;
     }
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteKeptIsFreed) {
-        static DEFECT: LazyLock<String> =
-            LazyLock::new(|| planted(&RELEASE, "expires_us = ?3", "expires_us = min(?3, 0)"));
+        static DEFECT: std::sync::LazyLock<String> =
+            std::sync::LazyLock::new(|| planted(&RELEASE, "expires_us = ?3", "expires_us = min(?3, 0)"));
         return &DEFECT;
     }
     &RELEASE
@@ -89,14 +90,15 @@ fn release_sql() -> &'static str {
 fn renew_sql() -> &'static str {
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteRenewRevivesExpired) {
-        static DEFECT: LazyLock<String> =
-            LazyLock::new(|| planted(&RENEW, "AND l.expires_us <= ?2)", "AND l.expires_us <= min(?2, 0))"));
+        static DEFECT: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| {
+            planted(&RENEW, "AND l.expires_us <= ?2)", "AND l.expires_us <= min(?2, 0))")
+        });
         return &DEFECT;
     }
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteRenewIgnoresOwner) {
-        static DEFECT: LazyLock<String> =
-            LazyLock::new(|| planted(&RENEW, "l.owner = r.owner", "l.owner IS NOT NULL"));
+        static DEFECT: std::sync::LazyLock<String> =
+            std::sync::LazyLock::new(|| planted(&RENEW, "l.owner = r.owner", "l.owner IS NOT NULL"));
         return &DEFECT;
     }
     &RENEW
@@ -105,8 +107,8 @@ fn renew_sql() -> &'static str {
 pub(crate) fn raise_floor_sql() -> &'static str {
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteRaisedFloorIgnored) {
-        static DEFECT: LazyLock<String> =
-            LazyLock::new(|| planted(RAISE_FLOOR, "max(value, excluded.value)", "value"));
+        static DEFECT: std::sync::LazyLock<String> =
+            std::sync::LazyLock::new(|| planted(RAISE_FLOOR, "max(value, excluded.value)", "value"));
         return &DEFECT;
     }
     RAISE_FLOOR

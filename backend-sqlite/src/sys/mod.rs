@@ -8,6 +8,8 @@ mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
 #[cfg(unix)]
+mod mutexes;
+#[cfg(unix)]
 mod unix;
 #[cfg(windows)]
 mod windows;
@@ -18,6 +20,8 @@ pub(crate) use fallback::*;
 pub(crate) use linux::*;
 #[cfg(target_os = "macos")]
 pub(crate) use macos::*;
+#[cfg(unix)]
+pub(crate) use mutexes::SQLITE_MUTEXES;
 #[cfg(unix)]
 pub(crate) use unix::*;
 #[cfg(windows)]

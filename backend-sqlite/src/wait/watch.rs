@@ -16,6 +16,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 
 use futures_util::future::select;
+use leasehold_core::fork::Static;
 use leasehold_core::{BackendContext, Wakeups};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -25,8 +26,8 @@ use crate::sys::files::Place;
 
 /// The waiters of this process on the file with this device and inode: all backends on it share them.
 pub(crate) fn wakeups_of(file: (u64, u64)) -> Arc<Wakeups> {
-    static FILES: Mutex<BTreeMap<(u64, u64), Weak<Wakeups>>> = Mutex::new(BTreeMap::new());
-    let mut files = FILES.lock();
+    static FILES: Static<BTreeMap<(u64, u64), Weak<Wakeups>>> = Static::new(BTreeMap::new());
+    let mut files = FILES.locked();
     if let Some(wakeups) = files.get(&file).and_then(Weak::upgrade) {
         return wakeups;
     }

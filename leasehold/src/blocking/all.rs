@@ -4,16 +4,15 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use leasehold_core::{Error, LeaseOver};
-use tokio::runtime::Handle;
 
-use super::LeaseClient;
+use super::{Io, LeaseClient};
 
 /// Locks on several names that are not acquired yet. See [`leasehold::LockAll`](crate::LockAll).
 #[derive(Clone, Debug)]
 #[must_use = "nothing is locked until `run` or `acquire` is called"]
 pub struct LockAll {
     locks: crate::LockAll,
-    io: Handle,
+    io: Io,
 }
 
 /// The leases of a [`LockAll`]. [`check`](crate::Leases::check) and [`token`](crate::Leases::token) come from
@@ -22,7 +21,7 @@ pub struct LockAll {
 #[must_use = "the leases are released when they are dropped"]
 pub struct Leases {
     leases: crate::Leases,
-    io: Handle,
+    io: Io,
 }
 
 impl LeaseClient {

@@ -23,12 +23,11 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireError, BackendError, Contention, Inspection, LeaseName, LeaseOver, Released, RenewError, Settings,
-    StepError, Token, Wait, Watchdog,
+    AcquireError, BackendContext, BackendError, Contention, Inspection, LeaseName, LeaseOver, Released,
+    RenewError, Settings, StepError, Token, Wait, Watchdog,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::runtime::Handle;
 
 use crate::OpenError;
 
@@ -89,11 +88,26 @@ pub fn client_with(registry: &crate::Registry, url: &str) -> Result<LeaseClient,
     Ok(LeaseClient::new(client, &watchdog))
 }
 
+/// Blocks on the watchdog's runtime.
+#[derive(Clone, Debug)]
+struct Io(BackendContext);
+
+impl Io {
+    fn block_on<F: Future>(&self, call: F) -> F::Output {
+        if !self.0.is_inherited() {
+            return self.0.io().block_on(call);
+        }
+        // Entering the parent's runtime takes one of its locks. The call only has to report the fork.
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
+        runtime.expect("it needs neither threads nor descriptors").block_on(call)
+    }
+}
+
 /// Acquires leases from one store. Clones share all state.
 #[derive(Clone, Debug)]
 pub struct LeaseClient {
     client: crate::LeaseClient,
-    io: Handle,
+    io: Io,
 }
 
 /// The result of one attempt. Contention is not an error.
@@ -109,7 +123,7 @@ pub enum TryAcquire {
 impl LeaseClient {
     /// Wraps an async client. `watchdog` must be the one that `client` was created with.
     pub fn new(client: crate::LeaseClient, watchdog: &Watchdog) -> Self {
-        LeaseClient { client, io: watchdog.context().io().clone() }
+        LeaseClient { client, io: Io(watchdog.context()) }
     }
 
     /// Tries once to acquire the name, without waiting. Takes at most the operation timeout.
@@ -166,7 +180,7 @@ impl LeaseClient {
 #[must_use = "a lease is released when it is dropped"]
 pub struct Lease {
     lease: crate::Lease,
-    io: Handle,
+    io: Io,
 }
 
 impl Deref for Lease {

@@ -407,6 +407,9 @@ pub enum LostCause {
         /// end of the lease.
         paused: Duration,
     },
+    /// This process is a forked child, and the lease is its parent's.
+    #[error("it belongs to the process that forked this one")]
+    Inherited,
 }
 
 /// The other holder in a loss cause: the comparable part of a [`HolderView`].
@@ -443,6 +446,7 @@ impl LostCause {
             LostCause::StoreForgot { .. } => "store_forgot",
             LostCause::SessionEnded => "session_ended",
             LostCause::Paused { .. } => "paused",
+            LostCause::Inherited => "inherited",
         }
     }
 }

@@ -8,6 +8,8 @@
 //! * a renewal extends only from the deadline it started from: a reply that comes after the end, or
 //!   after somebody shortened the lease, changes nothing (I6);
 //! * the end happens once, with one cause, and fires its signals once.
+//!
+//! In a forked child the lease is over, whatever that word says, and its lock is never taken.
 
 use std::time::Duration;
 
@@ -17,11 +19,14 @@ use tokio_util::sync::CancellationToken;
 use crate::engine::acquire::local_queue::Place;
 use crate::engine::settings::{Overrun, RenewalPlan};
 use crate::engine::watchdog::step::PAUSE_MIN;
+use crate::types::fork::Origin;
 use crate::types::sync::{Arc, AtomicU64, Mutex, MutexGuard, Ordering, guarded, lock};
 use crate::{
     BackendError, BootTime, Claim, EndReason, LeaseName, LeaseOver, LeaseState, LostCause, Mode, OwnerId,
     Token, deadline,
 };
+
+const INHERITED: LeaseState = LeaseState::Lost(LostCause::Inherited);
 
 pub(crate) struct LeaseCell {
     pub(crate) name: LeaseName,
@@ -50,6 +55,7 @@ pub(crate) struct LeaseCell {
     pub(crate) is_shared: bool,
     pub(crate) mode: Mode,
     cold: Mutex<Cold>,
+    origin: Origin,
 }
 
 #[derive(Default)]
@@ -134,7 +140,18 @@ impl LeaseCell {
             is_shared: claim.mode == Mode::Shared,
             mode: claim.mode,
             cold: Mutex::new(Cold::default()),
+            origin: Origin::here(),
         }
+    }
+
+    #[inline]
+    pub(crate) fn is_inherited(&self) -> bool {
+        self.origin.is_inherited()
+    }
+
+    /// The lock, for calls that a forked child can reach. It gets none.
+    fn own_cold(&self) -> Option<MutexGuard<'_, Cold>> {
+        (!self.is_inherited()).then(|| lock(&self.cold))
     }
 
     /// When a limit ends the lease, and which one.
@@ -185,20 +202,23 @@ impl LeaseCell {
 
     /// Notes that work was ended by force, and may still have something on its way.
     pub(crate) fn mark_cut_off(&self) {
-        lock(&self.cold).is_cut_off = true;
+        if let Some(mut cold) = self.own_cold() {
+            cold.is_cut_off = true;
+        }
     }
 
     pub(crate) fn is_cut_off(&self) -> bool {
-        lock(&self.cold).is_cut_off
+        self.own_cold().is_some_and(|cold| cold.is_cut_off)
     }
 
     pub(crate) fn mark_interrupted(&self) {
-        lock(&self.cold).is_interrupted = true;
+        if let Some(mut cold) = self.own_cold() {
+            cold.is_interrupted = true;
+        }
     }
 
     pub(crate) fn has_unfinished_work(&self) -> bool {
-        let cold = lock(&self.cold);
-        cold.is_cut_off || cold.is_interrupted
+        self.own_cold().is_some_and(|cold| cold.is_cut_off || cold.is_interrupted)
     }
 
     /// How many permits of a semaphore it stands for; zero for a lock.
@@ -255,7 +275,7 @@ impl LeaseCell {
     }
 
     pub(crate) fn renewal_error(&self) -> Option<BackendError> {
-        lock(&self.cold).renewal_error.clone()
+        self.own_cold()?.renewal_error.clone()
     }
 
     /// Whether every renewal that was sent has come to its end in the store.
@@ -268,6 +288,7 @@ impl LeaseCell {
     pub(crate) fn deadline(&self) -> Option<BootTime> {
         match self.deadline.load(Ordering::Acquire) {
             0 => None,
+            _ if self.is_inherited() => None,
             nanos => Some(BootTime::from_nanos(nanos)),
         }
     }
@@ -450,7 +471,7 @@ impl LeaseCell {
     }
 
     pub(crate) fn state(&self, now: BootTime) -> LeaseState {
-        let cold = lock(&self.cold);
+        let Some(cold) = self.own_cold() else { return INHERITED };
         match (&cold.end, cold.at_risk) {
             (Some(end), _) => end.clone(),
             (None, true) => {
@@ -461,16 +482,22 @@ impl LeaseCell {
     }
 
     pub(crate) fn states(&self) -> watch::Receiver<LeaseState> {
-        self.signals(&mut lock(&self.cold)).states.subscribe()
+        let Some(mut cold) = self.own_cold() else { return watch::channel(INHERITED).1 };
+        self.signals(&mut cold).states.subscribe()
     }
 
     pub(crate) fn cancelled(&self) -> CancellationToken {
-        self.signals(&mut lock(&self.cold)).cancelled.clone()
+        let Some(mut cold) = self.own_cold() else {
+            let token = CancellationToken::new();
+            token.cancel();
+            return token;
+        };
+        self.signals(&mut cold).cancelled.clone()
     }
 
     /// Fires the cancellation token, if one was handed out.
     pub(crate) fn cancel(&self) {
-        let signals = lock(&self.cold).signals.clone();
+        let signals = self.own_cold().and_then(|cold| cold.signals.clone());
         if let Some(signals) = signals {
             guarded(|| signals.cancelled.cancel());
         }

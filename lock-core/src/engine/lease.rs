@@ -27,6 +27,9 @@ use crate::{
 ///
 /// Dropping the lease never blocks or fails: the watchdog releases it in the background. Use
 /// [`Lease::release`] to get the outcome. Only `std::mem::forget` leaks a lease.
+///
+/// In a forked child the lease is [lost](crate::LostCause::Inherited), and stays with the parent. Receivers and cancellation
+/// tokens from before the fork are not told.
 #[must_use = "a lease is released when it is dropped"]
 pub struct Lease {
     pub(crate) cell: Arc<LeaseCell>,
@@ -232,6 +235,9 @@ impl Lease {
             return Err(self.client.unsupported("set_ttl", message).with_name(self.name()).into());
         }
         Settings::refuse_margin(self.settings.stop_margin, ttl)?;
+        if self.cell.is_inherited() {
+            return Err(self.over().into());
+        }
         let _turn = self.changing_ttl.lock().await;
         self.check()?;
         if ttl <= self.cell.believed() {
@@ -322,10 +328,12 @@ impl Lease {
     /// # Errors
     /// Fails if the store does not respond. The release then continues in the background, until the store
     /// responds or the grant expires. With [`Effect::Unknown`], the lease may already be released.
+    /// In a forked child it fails with [`ErrorKind::ConfigInvalid`], and releases nothing.
     ///
     /// # Cancel safety
     /// If the future is dropped at any await, the release continues in the background.
     pub async fn release(mut self) -> Result<Released, BackendError> {
+        self.client.refuse_inherited("release").map_err(|e| e.with_name(self.name()))?;
         // One reading serves the whole release.
         let now = self.client.now();
         let Some(mut task) = self.finish(now, true) else { return Ok(Released::AlreadyReleased) };
@@ -505,6 +513,10 @@ impl Succession<'_> {
 
 impl Drop for Lease {
     fn drop(&mut self) {
+        if self.cell.is_inherited() {
+            std::mem::forget(Arc::clone(&self.cell));
+            return;
+        }
         if self.key.is_none() {
             return;
         }

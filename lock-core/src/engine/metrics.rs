@@ -233,7 +233,6 @@ mod off {
 #[cfg(feature = "metrics")]
 mod live {
     use std::collections::BTreeMap;
-    use std::sync::Mutex;
     use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicU64, Ordering};
     use std::time::Duration;
 
@@ -243,13 +242,13 @@ mod live {
     };
 
     use super::*;
-    use crate::types::sync::MutexExt;
+    use crate::types::fork::Static;
     use crate::{LeaseName, LeaseState};
 
     static HAS_ELECTIONS: AtomicBool = AtomicBool::new(false);
-    static ELECTIONS: Mutex<BTreeMap<LeaseName, Counter>> = Mutex::new(BTreeMap::new());
+    static ELECTIONS: Static<BTreeMap<LeaseName, Counter>> = Static::new(BTreeMap::new());
     static ENABLED: AtomicBool = AtomicBool::new(false);
-    static KNOWN: Mutex<BTreeMap<&'static str, &'static Meters>> = Mutex::new(BTreeMap::new());
+    static KNOWN: Static<BTreeMap<&'static str, &'static Meters>> = Static::new(BTreeMap::new());
 
     /// Begins to measure, and describes the metrics to the recorder. Call it once a recorder is installed and before
     /// the first client is made: clients that are there already are not measured.

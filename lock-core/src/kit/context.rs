@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::kit::request_timeout::{RequestTimeout, relayed, restart_at};
 use crate::kit::timers::{Sleep, TimerHandle, timeout_at};
+use crate::types::fork::Origin;
 use crate::{BootTime, Clock, OwnerId};
 
 /// The clock, the timers and the I/O runtime of a watchdog, for backends, waiters and combinators.
@@ -18,6 +19,7 @@ pub struct BackendContext {
     pub(crate) timers: TimerHandle,
     pub(crate) io: tokio::runtime::Handle,
     pub(crate) may_create: bool,
+    pub(crate) origin: Origin,
 }
 
 impl BackendContext {
@@ -37,6 +39,12 @@ impl BackendContext {
     #[must_use]
     pub fn for_reading(self) -> Self {
         BackendContext { may_create: false, ..self }
+    }
+
+    /// Whether the watchdog was started before a fork, so that its threads are not in this process. Public for the facade.
+    #[doc(hidden)]
+    pub fn is_inherited(&self) -> bool {
+        self.origin.is_inherited()
     }
 
     /// The current time on the boot clock.

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub mod deadline;
 pub(crate) mod deprecated;
 pub(crate) mod error;
+pub mod fork;
 pub(crate) mod hold_mode;
 pub(crate) mod holder;
 pub mod invariants;

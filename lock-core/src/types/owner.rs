@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::fmt;
 
+use crate::types::fork::fork_count;
+
 /// 128 random bits that identify one acquisition. The client generates them before it sends a request.
 ///
 /// An owner ID is a capability: any client that knows it can renew and release the grant. `Debug` and
@@ -18,7 +20,8 @@ const PAGE_BYTES: usize = 4096;
 struct RandomPage {
     bytes: Box<[u8; PAGE_BYTES]>,
     used: usize,
-    pid: u32,
+    /// The process ID, which can recur in a descendant, and the fork count.
+    process: (u32, u64),
 }
 
 thread_local! {
@@ -43,13 +46,19 @@ impl OwnerId {
 
     fn from_page(slot: &mut Option<RandomPage>) -> Self {
         // A forked child must not hand out its parent's unused ids.
-        let pid = std::process::id();
+        let process = (std::process::id(), fork_count());
+        if process.1 > 0 && slot.as_ref().is_none_or(|page| page.process != process) {
+            // Nor may siblings back off in step. Every acquire draws an id first.
+            let mut seed = [0u8; 8];
+            fill(&mut seed);
+            fastrand::seed(u64::from_ne_bytes(seed));
+        }
         let page = match slot {
-            Some(page) if page.pid == pid && page.used < PAGE_BYTES => page,
+            Some(page) if page.process == process && page.used < PAGE_BYTES => page,
             _ => {
                 let mut bytes = Box::new([0u8; PAGE_BYTES]);
                 fill(&mut bytes[..]);
-                slot.insert(RandomPage { bytes, used: 0, pid })
+                slot.insert(RandomPage { bytes, used: 0, process })
             }
         };
         let mut id = [0u8; 16];
@@ -101,6 +110,12 @@ impl OwnerId {
         }
         (hash >> 32) as u32 ^ hash as u32
     }
+}
+
+/// 64 bits from the source of owner IDs, for a value that must differ between processes. Public for the backends.
+pub fn unique_u64() -> u64 {
+    // The seeded draw adds no randomness, but the simulation's pinned seeds count on its step.
+    u128::from_ne_bytes(OwnerId::random().0) as u64 ^ fastrand::u64(..)
 }
 
 fn fill(bytes: &mut [u8]) {

@@ -24,8 +24,8 @@ use crate::engine::acquire::waited::Waited;
 use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
 use crate::kit::watch::{Watch, inspect_many};
 use crate::{
-    BackendError, BootTime, Claim, Declared, Effect, ErrorKind, HoldMode, Inspection, LeaseBackend,
-    LeaseName, Page, Profile, Watchdog,
+    BackendError, BootTime, Claim, Declared, Effect, ErrorKind, HoldMode, HolderInfo, Inspection,
+    LeaseBackend, LeaseName, Page, Profile, Watchdog,
 };
 
 /// One call of a wrapper is many calls of the store, so its timeout grows by this many of the measured round trips. The last
@@ -35,6 +35,8 @@ const WRAPPER_ROUND_TRIPS: u32 = 40;
 /// Acquires leases from one store. Clones share all state.
 ///
 /// See [`LeaseClient::acquire`] for an example.
+///
+/// A forked child needs its own client. An inherited one fails with [`ErrorKind::ConfigInvalid`].
 #[derive(Clone)]
 pub struct LeaseClient(pub(crate) Arc<ClientInner>);
 
@@ -54,6 +56,8 @@ pub(crate) struct ClientInner {
     pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
     /// The semaphores whose limits it will remove, and whether each was used since the last pass. None while no pass is due.
     pub(crate) semaphores: Mutex<Option<HashMap<LeaseName, bool>>>,
+    /// The holder of locks that name none. It has the process ID, so no static may keep it.
+    pub(crate) this_process: OnceLock<HolderInfo>,
     /// What the handshake measured; zero before.
     round_trip_nanos: AtomicU64,
     closed: AtomicBool,
@@ -99,6 +103,7 @@ impl LeaseClient {
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),
             semaphores: Mutex::default(),
+            this_process: OnceLock::new(),
             round_trip_nanos: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }))
@@ -175,6 +180,7 @@ impl LeaseClient {
     /// # Cancel safety
     /// Dropping the future has no side effects.
     pub async fn taken(&self, prefix: &str) -> Result<Vec<Inspection>, BackendError> {
+        self.refuse_inherited("list")?;
         let message = "this store has no admin operations, so it cannot list leases";
         let admin = self.0.backend.facets().admin.ok_or_else(|| self.unsupported("list", message))?;
         let (mut taken, mut page) = (Vec::new(), Page::first());
@@ -197,6 +203,9 @@ impl LeaseClient {
     /// # Cancel safety
     /// It is safe to drop the future and call this again.
     pub async fn shutdown(&self, limit: Duration) -> usize {
+        if self.is_inherited() {
+            return 0;
+        }
         self.0.closed.store(true, Ordering::Release);
         if !mutant!(ShutdownDoesNotWait) {
             self.await_cleanups(limit).await;
@@ -225,6 +234,20 @@ impl LeaseClient {
         let message = format!("{cause}; nothing was granted. Retry");
         BackendError::new(ErrorKind::Unavailable, Effect::Unknown, self.profile().name, "acquire", message)
             .with_name(name)
+    }
+
+    /// Whether its watchdog was started before a fork.
+    fn is_inherited(&self) -> bool {
+        self.0.watchdog.shared().origin.is_inherited()
+    }
+
+    pub(crate) fn refuse_inherited(&self, op: &'static str) -> Result<(), BackendError> {
+        if !self.is_inherited() {
+            return Ok(());
+        }
+        let message = "this client and its leases belong to the process that forked this one: nothing was sent. Open a new client in this process";
+        // why: nothing was asked of the store.
+        Err(BackendError::refusal(ErrorKind::ConfigInvalid, self.profile().name, op, message))
     }
 
     /// Whether it was shut down.
@@ -261,6 +284,15 @@ impl LeaseClient {
 
     pub(crate) fn submit(&self, task: IoTask) {
         self.0.watchdog.shared().submit(task);
+    }
+}
+
+impl Drop for LeaseClient {
+    fn drop(&mut self) {
+        if self.is_inherited() {
+            // The backend's destructors would take locks, and write to the parent's sockets.
+            std::mem::forget(Arc::clone(&self.0));
+        }
     }
 }
 

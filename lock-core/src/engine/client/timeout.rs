@@ -12,8 +12,11 @@ use crate::{BackendError, BootTime, Effect, ErrorKind, LeaseClient};
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 impl LeaseClient {
-    /// The future's output, or none when `until` came first.
+    /// The future's output, or none when `until` came first. An inherited client does not poll it.
     pub(crate) async fn by<F: Future>(&self, until: BootTime, future: F) -> Option<F::Output> {
+        if self.is_inherited() {
+            return None;
+        }
         if until == BootTime::MAX {
             return Some(future.await);
         }
@@ -46,6 +49,7 @@ impl LeaseClient {
         effect: Effect,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, BackendError> {
+        self.refuse_inherited(op)?;
         let timeout = self.0.operation_timeout;
         let result = self.within(RequestTimeout::new(now, timeout), call).await;
         let result = result.unwrap_or_else(|| Err(self.timeout(op, effect, timeout)));
@@ -58,6 +62,7 @@ impl LeaseClient {
         names: usize,
         call: impl Future<Output = Result<T, BackendError>>,
     ) -> Result<T, BackendError> {
+        self.refuse_inherited("inspect")?;
         let rounds =
             if self.0.backend.facets().observe.is_some() { 1 } else { names.div_ceil(CONCURRENT_MAX).max(1) };
         let timeout = self.0.operation_timeout.saturating_mul(rounds as u32);

@@ -83,6 +83,7 @@ impl LeaseClient {
     }
 
     pub(crate) fn refuse(&self, settings: &Settings) -> Result<(), AcquireError> {
+        self.refuse_inherited("acquire")?;
         if self.is_closed() && !mutant!(ShutdownForgotten) {
             return Err(AcquireError::Closed);
         }

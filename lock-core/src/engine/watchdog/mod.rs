@@ -15,6 +15,7 @@
 //! * A user's waker, or the drop of a user's value, calls back into watchdog, client or guard: none runs
 //!   under a lock of ours.
 //! * It panics: the clock thread goes on with the next action.
+//! * The process forks: the child has neither thread. It leaves the lock and the alarm alone ([`crate::types::fork`]).
 
 mod driven;
 mod io;
@@ -36,8 +37,9 @@ use tokio::sync::mpsc;
 use crate::engine::cell::{Due, LeaseCell};
 use crate::engine::measured::Measured;
 use crate::kit::timers::{Scheduler, Sleep, TimerHandle, Timers};
+use crate::types::fork::{Origin, Static};
 use crate::types::rng::SharedJitter;
-use crate::types::sync::{Arc, Mutex, MutexExt, MutexGuard, guarded, lock};
+use crate::types::sync::{Arc, Mutex, MutexGuard, guarded, lock};
 use crate::{Alarm, BackendContext, BootTime, Clock, LeaseBackend, LeaseState, OwnerId, SystemClock};
 
 pub use driven::Driven;
@@ -78,6 +80,7 @@ pub(crate) struct WatchdogShared {
     /// How late the clock thread was.
     lag: StdArc<Measured>,
     tasks: mpsc::UnboundedSender<IoTask>,
+    pub(crate) origin: Origin,
 }
 
 struct Core {
@@ -133,16 +136,16 @@ impl Watchdog {
         Ok(Watchdog(StdArc::new(running)))
     }
 
-    /// The process-wide watchdog, started on first use.
+    /// The process-wide watchdog, started on first use. A forked child gets its own.
     ///
     /// # Errors
     /// As [`Watchdog::start`]; a later call tries again.
     pub fn global() -> Result<Self, WatchdogError> {
-        static GLOBAL: std::sync::Mutex<Option<Watchdog>> = std::sync::Mutex::new(None);
+        static GLOBAL: Static<Option<Watchdog>> = Static::new(None);
         let mut global = GLOBAL.locked();
         match &*global {
-            Some(watchdog) => Ok(watchdog.clone()),
-            None => Ok(global.insert(Self::start()?).clone()),
+            Some(watchdog) if !watchdog.0.shared.origin.is_inherited() => Ok(watchdog.clone()),
+            _ => Ok(global.insert(Self::start()?).clone()),
         }
     }
 
@@ -162,11 +165,15 @@ impl Watchdog {
             timers: self.timers(),
             io: self.0.io.clone(),
             may_create: true,
+            origin: self.0.shared.origin,
         }
     }
 
     /// Returns statistics, for tests and dashboards.
     pub fn stats(&self) -> WatchdogStats {
+        if self.0.shared.origin.is_inherited() {
+            return WatchdogStats::default();
+        }
         let core = self.0.shared.lock();
         if cfg!(debug_assertions) {
             core.leases.check_timers();
@@ -184,6 +191,9 @@ impl Watchdog {
     /// every few seconds. It visits every held lease.
     #[cfg(feature = "metrics")]
     pub fn publish_metrics(&self) {
+        if self.0.shared.origin.is_inherited() {
+            return;
+        }
         let now = self.0.shared.now();
         let mut elections = crate::metrics::elections();
         let standing = self.0.shared.lock().leases.standing(now, &mut elections);
@@ -197,7 +207,11 @@ impl Watchdog {
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.shared.stop();
+        if self.shared.origin.is_inherited() {
+            std::mem::forget((StdArc::clone(&self.shared), self.io.clone()));
+        } else {
+            self.shared.stop();
+        }
     }
 }
 
@@ -236,7 +250,8 @@ impl WatchdogShared {
             stopping: false,
             steps: 0,
         };
-        (StdArc::new(WatchdogShared { clock, alarm, core: Mutex::new(core), lag, tasks }), inbox)
+        let (core, origin) = (Mutex::new(core), Origin::here());
+        (StdArc::new(WatchdogShared { clock, alarm, core, lag, tasks, origin }), inbox)
     }
 
     fn lock(&self) -> MutexGuard<'_, Core> {
@@ -263,6 +278,10 @@ impl WatchdogShared {
     }
 
     pub(crate) fn add_group(&self, backend: StdArc<dyn LeaseBackend>, lanes: StdArc<Lanes>) -> u32 {
+        if self.origin.is_inherited() {
+            // Its client refuses every call, and is leaked.
+            return 0;
+        }
         let group = Group::new(backend, lanes);
         self.lock().leases.add_group(group)
     }
@@ -420,6 +439,9 @@ impl Scheduler for WatchdogShared {
 
     /// Wakers are made and dropped outside the lock: dropping one may run any code, ours included.
     fn set_timer(&self, at: BootTime, id: Option<u64>, waker: Waker) -> Option<u64> {
+        if self.origin.is_inherited() {
+            return None;
+        }
         let (id, _replaced) = {
             let mut core = self.lock();
             if core.stopping {
@@ -441,11 +463,17 @@ impl Scheduler for WatchdogShared {
     }
 
     fn forget_timer(&self, at: BootTime, id: u64) {
+        if self.origin.is_inherited() {
+            return;
+        }
         let forgotten = self.lock().timers.remove(at, id);
         drop(forgotten);
     }
 
     fn renew_soon(&self, owner: OwnerId) {
+        if self.origin.is_inherited() {
+            return;
+        }
         let now = self.clock.now();
         let mut core = self.lock();
         core.leases.renew_soon(owner, now);

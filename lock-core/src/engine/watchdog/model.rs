@@ -47,6 +47,7 @@ impl Model {
                 steps: 0,
             }),
             tasks,
+            origin: crate::types::fork::Origin::here(),
         });
         let group = shared.add_group(
             StdArc::new(super::step::testing::ProfileOnly::new()),

@@ -1,6 +1,5 @@
 //! The options that all kinds of lock have in common.
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use super::Error;
@@ -9,13 +8,13 @@ use crate::engine::events;
 use crate::{HolderInfo, LeaseClient, Settings, Wait};
 
 /// `program@host` with the process ID, so that `inspect` can say who holds a lock.
-static THIS_PROCESS: LazyLock<HolderInfo> = LazyLock::new(|| {
+fn this_process() -> HolderInfo {
     let path = std::env::current_exe().unwrap_or_default();
     let program = path.file_stem().unwrap_or_default().to_string_lossy();
     let host = crate::types::sys::host_name();
     let meta = [("host", host.clone()), ("pid", std::process::id().to_string())];
     HolderInfo::new(format!("{program}@{host}"), meta).unwrap_or_default()
-});
+}
 
 #[derive(Clone, Debug)]
 pub(super) struct Options {
@@ -57,8 +56,10 @@ impl Options {
 
     /// The settings with their holder label, if the store can keep them.
     pub(super) fn checked(&self) -> Result<Settings, Error> {
+        self.client.refuse_inherited("acquire")?;
         let given = &self.settings.holder;
-        let holder = if given.is_empty() { &*THIS_PROCESS } else { given };
+        let holder =
+            if given.is_empty() { self.client.0.this_process.get_or_init(this_process) } else { given };
         let holder = match &self.label {
             Some(label) => HolderInfo::new(label, holder.meta())?,
             None => holder.clone(),

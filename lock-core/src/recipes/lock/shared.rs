@@ -55,6 +55,9 @@ impl Lease {
     /// # Cancel safety
     /// If the future is dropped during the lock delay, the lease is unchanged. Later it has ended, and is released in the background.
     pub async fn downgrade(&mut self) -> Result<(), Error> {
+        if self.cell.is_inherited() {
+            return Err(self.over().into());
+        }
         let (client, name, token) = (self.client.clone(), self.name().clone(), self.token());
         if self.is_shared() || !matches!(client.as_permit(&name).await, Ok(None)) {
             return Err(InvalidLock::NotExclusive.into());

@@ -106,7 +106,8 @@ fn is_repeatable(result: &Result<Committed, BackendError>, change: Option<(Fence
 /// A drawn round above `highest`.
 fn draw(highest: Token) -> Result<Token, BackendError> {
     let counter = (highest.native().max(DRAWN_MIN) >> DRAWN_BITS) + 1;
-    let round = Token::from_parts(highest.epoch(), counter << DRAWN_BITS | fastrand::u64(..1 << DRAWN_BITS));
+    let round =
+        Token::from_parts(highest.epoch(), counter << DRAWN_BITS | (crate::unique_u64() % (1 << DRAWN_BITS)));
     round.map_err(|_| error(ErrorKind::Other, "this sealed quorum accepts no more writes under this name"))
 }
 

@@ -1,4 +1,4 @@
-//! What differs between operating systems: the clocks, the alarm and the host name.
+//! What differs between operating systems: the clocks, the alarm, the host name and forks.
 //!
 //! `now` counts suspend, cannot be set, and is the same clock in every process of the machine. `awake` stops in suspend.
 
@@ -27,3 +27,22 @@ compile_error!("leasehold needs a clock that counts suspend, and has one only fo
 pub(crate) fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
+
+/// Registers functions that run before each fork, and after it in the parent and in the child.
+#[cfg(unix)]
+#[allow(unsafe_code, reason = "neither std nor rustix has fork handlers")]
+pub(crate) fn at_fork(before: extern "C" fn(), parent: extern "C" fn(), child: extern "C" fn()) {
+    unsafe extern "C" {
+        fn pthread_atfork(
+            before: extern "C" fn(),
+            parent: extern "C" fn(),
+            child: extern "C" fn(),
+        ) -> std::ffi::c_int;
+    }
+    // SAFETY: this is the signature of POSIX, and the handlers are safe functions.
+    let error = unsafe { pthread_atfork(before, parent, child) };
+    assert_eq!(error, 0, "no memory for a fork handler");
+}
+
+#[cfg(not(unix))]
+pub(crate) fn at_fork(_: extern "C" fn(), _: extern "C" fn(), _: extern "C" fn()) {}
