@@ -114,6 +114,8 @@ pub use recipes::lock::{
 pub use recipes::revoke::{
     PendingRevoke, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes,
 };
+#[doc(hidden)]
+pub use recipes::steps::is_users_key;
 pub use recipes::steps::{StepError, StepLog, Steps};
 pub use recipes::supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Supervisor};
 pub use stores::memory::MemoryBackend;

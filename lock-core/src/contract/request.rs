@@ -197,6 +197,11 @@ impl Contention {
     pub fn new(holder: Option<HolderView>, remaining: Option<Duration>) -> Self {
         Contention { holder, remaining, ..Contention::default() }
     }
+
+    /// Whether the caller runs under the lease that it would have to wait for.
+    pub fn is_nested(&self) -> bool {
+        self.is_nested
+    }
 }
 
 /// A holder as other clients see it.

@@ -213,7 +213,7 @@ impl StepLog {
 
     async fn clear(&self) -> Result<(), StepError> {
         let keys = self.retrying(|store| store.list(&self.name, "")).await?;
-        if !keys.iter().any(|key| is_users(key)) {
+        if !keys.iter().any(|key| is_users_key(key)) {
             let request = self.read(REQUEST).await?.filter(|request| request.token == self.token);
             self.write(FencedWrite::Purge).await?;
             // The holder may not have read it yet.
@@ -349,8 +349,8 @@ impl StepLog {
     }
 }
 
-/// Whether the user, and not leasehold, wrote the fenced value with this key.
-fn is_users(key: &str) -> bool {
+/// Whether the user, and not leasehold, wrote the fenced value with this key. Public for the Python package.
+pub fn is_users_key(key: &str) -> bool {
     key != HEAD && !key.starts_with(STEP) && !key.starts_with(OWN_KEYS)
 }
 
@@ -361,7 +361,7 @@ pub(crate) async fn count_records(
     keys: &[String],
 ) -> Result<usize, BackendError> {
     let mut count = keys.iter().filter(|key| !key.starts_with(OWN_KEYS)).count();
-    if keys.iter().any(|key| is_users(key)) {
+    if keys.iter().any(|key| is_users_key(key)) {
         for key in keys.iter().filter(|key| key.starts_with(STEP)) {
             count -= usize::from(store.get(name, key).await?.is_some_and(|found| found.value == BLANK));
         }

@@ -1,0 +1,110 @@
+"""Waits for native calls. Python does the waiting, so signals, gevent and asyncio keep working."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import select
+import weakref
+from collections.abc import Callable
+from typing import TypeVar
+
+from . import _native
+
+T = TypeVar("T")
+
+# A wait passes warnings on at least this often, in seconds.
+_LOG_INTERVAL = 1.0
+_IDLE_BELLS_MAX = 16
+
+_logger = logging.getLogger("leasehold_lock")
+_idle_bells: list[_native.Bell] = []
+
+
+def forward_warnings() -> None:
+    """Logs what the Rust threads have queued."""
+    for level, message in _native.take_warnings():
+        _logger.log(level, "%s", message)
+
+
+def _borrow_bell() -> _native.Bell:
+    try:
+        while (bell := _idle_bells.pop()).is_inherited():
+            pass
+    except IndexError:
+        return _native.Bell()
+    return bell
+
+
+def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
+    """Blocks this thread or greenlet until the call ends. An exception, such as Ctrl-C, cancels it."""
+    bell = _borrow_bell()
+    # Looked up each time, because gevent may patch it after the import.
+    poller = select.poll()
+    poller.register(bell.fileno(), select.POLLIN)
+    call = start(bell)
+    try:
+        while True:
+            poller.poll(_LOG_INTERVAL * 1000)
+            forward_warnings()
+            if call.id in bell.take():
+                return call.result()
+    finally:
+        call.cancel()
+        if len(_idle_bells) < _IDLE_BELLS_MAX:
+            _idle_bells.append(bell)
+
+
+class LoopBell:
+    """The bell of one event loop. It keeps no reference to the loop, which can therefore be collected."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.bell = _native.Bell()
+        self._callbacks: dict[int, Callable[[], object]] = {}
+        self._has_timer = False
+        loop.add_reader(self.bell.fileno(), self._dispatch)
+
+    def watch(self, call: _native.Call[object], callback: Callable[[], object]) -> None:
+        self._callbacks[call.id] = callback
+        if not self._has_timer:
+            self._tick()
+
+    def cancel(self, call: _native.Call[object]) -> None:
+        self._callbacks.pop(call.id, None)
+        call.cancel()
+
+    def _dispatch(self) -> None:
+        for call_id in self.bell.take():
+            if callback := self._callbacks.pop(call_id, None):
+                callback()
+        forward_warnings()
+
+    def _tick(self) -> None:
+        self._has_timer = bool(self._callbacks)
+        if self._has_timer:
+            asyncio.get_running_loop().call_later(_LOG_INTERVAL, self._tick)
+        forward_warnings()
+
+
+_loop_bells: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopBell] = weakref.WeakKeyDictionary()
+
+
+def loop_bell() -> LoopBell:
+    loop = asyncio.get_running_loop()
+    found = _loop_bells.get(loop)
+    if found is None or found.bell.is_inherited():
+        found = _loop_bells[loop] = LoopBell(loop)
+    return found
+
+
+async def await_call(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
+    """Suspends this task until the call ends. Cancelling the task cancels the call."""
+    bell = loop_bell()
+    ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+    call = start(bell.bell)
+    try:
+        bell.watch(call, lambda: None if ended.done() else ended.set_result(None))
+        await ended
+        return call.result()
+    finally:
+        bell.cancel(call)

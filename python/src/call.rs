@@ -1,0 +1,134 @@
+//! Runs a future on the I/O thread, and signals its end through a socket.
+
+use std::io::{Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::net::UnixStream;
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use futures_util::FutureExt;
+use leasehold::BackendContext;
+use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
+use tokio::sync::oneshot;
+use tokio::task::AbortHandle;
+
+use crate::failure::{Failure, Fallible};
+use crate::process::{Own, locked};
+
+/// A result, which the Python thread converts.
+type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+
+/// A socket that becomes readable when a call ends.
+#[pyclass(frozen, module = "leasehold_lock._native")]
+pub(crate) struct Bell(Own<Arc<Sockets>>);
+
+struct Sockets {
+    reader: UnixStream,
+    writer: UnixStream,
+    ended: Mutex<Vec<u64>>,
+}
+
+impl Sockets {
+    fn ring(&self, id: u64) {
+        let mut ended = locked(&self.ended);
+        let is_first = ended.is_empty();
+        ended.push(id);
+        drop(ended);
+        if is_first {
+            // A full socket is already readable.
+            let _ = (&self.writer).write(&[0]);
+        }
+    }
+}
+
+#[pymethods]
+impl Bell {
+    #[new]
+    fn new() -> Fallible<Self> {
+        let opened = UnixStream::pair().and_then(|(reader, writer)| {
+            reader.set_nonblocking(true).and(writer.set_nonblocking(true))?;
+            Ok(Bell(Own::new(Arc::new(Sockets { reader, writer, ended: Mutex::default() }))))
+        });
+        opened.map_err(|error| Failure::Other(format!("cannot open a socket ({error}): raise `ulimit -n`")))
+    }
+
+    fn is_inherited(&self) -> bool {
+        self.0.is_inherited()
+    }
+
+    fn fileno(&self) -> Fallible<RawFd> {
+        Ok(self.0.get()?.reader.as_raw_fd())
+    }
+
+    /// The IDs of the calls that have ended since the last time.
+    fn take(&self) -> Fallible<Vec<u64>> {
+        let sockets = self.0.get()?;
+        // Reading comes first, so a call that ends in between leaves a spare byte and is not missed.
+        let _ = (&sockets.reader).read(&mut [0; 64]);
+        Ok(std::mem::take(&mut *locked(&sockets.ended)))
+    }
+}
+
+/// A future on the I/O thread.
+#[pyclass(frozen, module = "leasehold_lock._native")]
+pub(crate) struct Call {
+    #[pyo3(get)]
+    id: u64,
+    running: Own<Running>,
+}
+
+struct Running {
+    task: AbortHandle,
+    outcome: Mutex<Option<oneshot::Receiver<Outcome>>>,
+}
+
+pub(crate) async fn unwound<T>(future: impl Future<Output = Fallible<T>> + Send) -> Fallible<T> {
+    let message = "leasehold failed internally, and the call's effect is unknown: report this as a bug";
+    AssertUnwindSafe(future).catch_unwind().await.unwrap_or_else(|_| Err(Failure::Other(message.into())))
+}
+
+impl Call {
+    pub(crate) fn start<T>(
+        context: &BackendContext,
+        bell: &Bell,
+        future: impl Future<Output = Fallible<T>> + Send + 'static,
+    ) -> Fallible<Self>
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let (id, sockets) = (NEXT.fetch_add(1, Ordering::Relaxed), Arc::clone(bell.0.get()?));
+        let (sender, receiver) = oneshot::channel::<Outcome>();
+        // Boxed, because spawning copies a future several times and an acquire is large.
+        let future = unwound(Box::pin(future));
+        let task = context.io().spawn(async move {
+            let result = future.await;
+            if sender.send(Box::new(move |py| result?.into_py_any(py))).is_ok() {
+                sockets.ring(id);
+            }
+        });
+        let running = Running { task: task.abort_handle(), outcome: Mutex::new(Some(receiver)) };
+        Ok(Call { id, running: Own::new(running) })
+    }
+}
+
+#[pymethods]
+impl Call {
+    /// Returns or raises the result, once the bell has reported this call.
+    fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let receiver = locked(&self.running.get()?.outcome).take();
+        let outcome = receiver.and_then(|mut receiver| receiver.try_recv().ok());
+        outcome.ok_or_else(|| Failure::Other("the call has no result".into()))?(py)
+    }
+
+    /// Drops the future or its result, which releases a lease in the background.
+    fn cancel(&self) {
+        if let Ok(running) = self.running.get()
+            && let Some(_unread) = locked(&running.outcome).take()
+        {
+            running.task.abort();
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! The native half of the Python package. It starts calls on the watchdog's I/O thread, and Python waits for them.
+//!
+//! No function blocks or releases the GIL, so no Python thread is inside this module when the interpreter forks or exits.
+//! Rust threads never call Python.
+
+mod call;
+mod client;
+mod failure;
+mod lease;
+mod log;
+mod options;
+mod process;
+
+/// `leasehold_lock._native`.
+#[pyo3::pymodule(gil_used = true)]
+mod _native {
+    #[pymodule_export]
+    use crate::{
+        call::{Bell, Call},
+        client::Client,
+        lease::Lease,
+        log::take_warnings,
+        options::{Job, Options},
+    };
+
+    #[pymodule_init]
+    fn init(_: &pyo3::Bound<'_, pyo3::types::PyModule>) -> pyo3::PyResult<()> {
+        crate::log::start();
+        Ok(())
+    }
+}

@@ -1,0 +1,129 @@
+//! Reads the arguments of a lock. The library checks their meaning.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use leasehold::{CalendarUnit, LeaseName, Lock, OncePer, Settings, Zone};
+use pyo3::prelude::*;
+use pyo3::types::{PyBool, PyDict, PyString};
+
+use crate::failure::{Failure, Fallible, failure};
+
+const KEYWORDS: [&str; 8] =
+    ["ttl", "wait", "max_hold", "progress_every", "lock_delay", "label", "shared", "limit"];
+
+/// Errors never quote the value, which may be a secret or very long.
+fn wrong(what: &str, expected: &str) -> Failure {
+    Failure::Config(format!("{what} must be {expected}"))
+}
+
+pub(crate) fn text(value: &Bound<'_, PyAny>, what: &str) -> Fallible<String> {
+    value.extract().map_err(|_| wrong(what, "a str without surrogates"))
+}
+
+pub(crate) fn name(value: &Bound<'_, PyAny>) -> Fallible<LeaseName> {
+    LeaseName::new(text(value, "a name")?).map_err(failure)
+}
+
+pub(crate) fn duration(value: &Bound<'_, PyAny>, what: &str) -> Fallible<Duration> {
+    let read = match value.extract::<f64>() {
+        Ok(_) if value.is_instance_of::<PyBool>() => None,
+        Ok(seconds) => Duration::try_from_secs_f64(seconds).ok(),
+        Err(_) => value.extract().ok(),
+    };
+    read.ok_or_else(|| wrong(what, "a finite number of seconds or a timedelta, and not negative"))
+}
+
+/// The name and keywords of a lock or an election.
+#[pyclass(frozen, skip_from_py_object, module = "leasehold_lock._native")]
+#[derive(Clone)]
+pub(crate) struct Options {
+    pub(crate) name: LeaseName,
+    pub(crate) settings: Settings,
+    pub(crate) wait: Duration,
+    pub(crate) label: Option<String>,
+    pub(crate) is_election: bool,
+    is_shared: bool,
+    limit: Option<u32>,
+}
+
+#[pymethods]
+impl Options {
+    #[new]
+    fn new(name: &Bound<'_, PyAny>, keywords: &Bound<'_, PyDict>, is_election: bool) -> Fallible<Self> {
+        let (mut settings, mut wait) = (Settings::new(), Duration::MAX);
+        let (mut label, mut is_shared, mut limit) = (None, false, None);
+        for (keyword, value) in keywords {
+            match text(&keyword, "an option's name")?.as_str() {
+                known if value.is_none() && KEYWORDS.contains(&known) => {}
+                what @ "ttl" => settings = settings.ttl(duration(&value, what)?),
+                what @ "wait" => wait = duration(&value, what)?,
+                what @ "max_hold" => settings = settings.max_hold(duration(&value, what)?),
+                what @ "progress_every" => settings = settings.progress_every(duration(&value, what)?),
+                what @ "lock_delay" => settings = settings.lock_delay(duration(&value, what)?),
+                what @ "label" => label = Some(text(&value, what)?),
+                what @ "shared" => is_shared = value.extract().map_err(|_| wrong(what, "True or False"))?,
+                what @ "limit" => {
+                    let read = value.extract().ok().filter(|_| !value.is_instance_of::<PyBool>());
+                    let expected = || wrong(what, &format!("an int from 1 to {}", Lock::LIMIT_MAX));
+                    limit = Some(read.ok_or_else(expected)?);
+                }
+                other => return Err(wrong(&format!("the option '{other:.40}'"), &KEYWORDS.join(" or "))),
+            }
+        }
+        if is_election && (is_shared || limit.is_some()) {
+            return Err(Failure::Config("an election has one leader: remove `shared` or `limit`".into()));
+        }
+        Ok(Options { name: self::name(name)?, settings, wait, label, is_election, is_shared, limit })
+    }
+}
+
+impl Options {
+    pub(crate) fn is_exclusive(&self) -> bool {
+        !self.is_shared && self.limit.is_none()
+    }
+
+    pub(crate) fn lock(&self, client: &leasehold::LeaseClient) -> Lock {
+        let lock = client.lock(self.name.as_str()).settings(self.settings.clone()).wait(self.wait);
+        let lock = self.limit.into_iter().fold(self.label.iter().fold(lock, Lock::label), Lock::limit);
+        if self.is_shared { lock.shared() } else { lock }
+    }
+
+    pub(crate) fn election(&self, client: &leasehold::LeaseClient) -> leasehold::Election {
+        let election = client.election(self.name.as_str()).settings(self.settings.clone()).wait(self.wait);
+        self.label.iter().fold(election, leasehold::Election::label)
+    }
+}
+
+/// What a job runs once for.
+#[pyclass(frozen, skip_from_py_object, module = "leasehold_lock._native")]
+#[derive(Clone)]
+pub(crate) struct Job(pub(crate) Arc<dyn Fn(Lock) -> OncePer + Send + Sync>);
+
+#[pymethods]
+impl Job {
+    #[staticmethod]
+    fn per(period: &Bound<'_, PyAny>, tz: Option<&Bound<'_, PyAny>>) -> Fallible<Self> {
+        if tz.is_none() && !period.is_instance_of::<PyString>() {
+            let length = duration(period, "a period")?;
+            return Ok(Job(Arc::new(move |lock| lock.once_per(length))));
+        }
+        let unit = match period.extract::<String>().unwrap_or_default().as_str() {
+            "hour" => CalendarUnit::Hour,
+            "day" => CalendarUnit::Day,
+            "week" => CalendarUnit::Week,
+            "month" => CalendarUnit::Month,
+            _ => return Err(wrong("a period", "'hour', 'day', 'week', 'month', or a duration without `tz`")),
+        };
+        let named = tz.map(|tz| text(tz, "tz")).transpose()?;
+        let zone = named.map_or_else(Zone::local, |tz| Zone::named(&tz)).map_err(failure)?;
+        Ok(Job(Arc::new(move |lock| lock.once_per_calendar(unit, zone.clone()))))
+    }
+
+    #[staticmethod]
+    fn keyed(key: &Bound<'_, PyAny>, forget_after: Option<&Bound<'_, PyAny>>) -> Fallible<Self> {
+        let age = forget_after.map(|age| duration(age, "forget_after")).transpose()?;
+        let key = text(key, "a job's key")?;
+        Ok(Job(Arc::new(move |lock| age.into_iter().fold(lock.once_for(&key), OncePer::forget_after))))
+    }
+}
