@@ -6,6 +6,7 @@
 //! * **Floors** are raised for all names at once, and at members alone ([`Nodes::raise_at`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 
@@ -15,6 +16,7 @@ use super::fenced::floor_of;
 use super::nodes::{NAME, Nodes, STRAGGLERS};
 use super::quarantine::PATIENCE;
 use super::view;
+use crate::kit::backoff::Backoff;
 use crate::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page,
     Released, Token,
@@ -22,6 +24,7 @@ use crate::{
 
 /// How often a forced release looks again at a name whose holder is just coming, leaving, or given another token.
 const LOOKS_MAX: u32 = 8;
+const LOOK_PAUSES: Backoff = Backoff::new(STRAGGLERS, Duration::MAX);
 
 fn admin<'a>(store: &'a dyn LeaseBackend, op: &'static str) -> Result<&'a dyn LeaseAdmin, BackendError> {
     store.facets().admin.ok_or_else(|| {
@@ -63,7 +66,7 @@ impl LeaseAdmin for QuorumBackend {
                 Forced::Unclear => {}
                 Forced::InPart => effect = Effect::Unknown,
             }
-            self.nodes.context.sleep(STRAGGLERS * 2_u32.pow(looks)).await;
+            self.nodes.context.sleep(LOOK_PAUSES.after(looks)).await;
         }
         let message =
             "the nodes disagree on the holder, because the lease is being acquired or released: retry";
