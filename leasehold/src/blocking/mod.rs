@@ -20,6 +20,7 @@
 //!   connections.
 
 use std::ops::Deref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
@@ -90,7 +91,7 @@ pub fn client_with(registry: &crate::Registry, url: &str) -> Result<LeaseClient,
 
 /// Blocks on the watchdog's runtime.
 #[derive(Clone, Debug)]
-struct Io(BackendContext);
+struct Io(Arc<BackendContext>);
 
 impl Io {
     fn block_on<F: Future>(&self, call: F) -> F::Output {
@@ -123,7 +124,7 @@ pub enum TryAcquire {
 impl LeaseClient {
     /// Wraps an async client. `watchdog` must be the one that `client` was created with.
     pub fn new(client: crate::LeaseClient, watchdog: &Watchdog) -> Self {
-        LeaseClient { client, io: Io(watchdog.context()) }
+        LeaseClient { client, io: Io(Arc::new(watchdog.context())) }
     }
 
     /// Tries once to acquire the name, without waiting. Takes at most the operation timeout.
