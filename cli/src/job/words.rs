@@ -122,7 +122,8 @@ impl JobReporter<'_> {
     }
 
     fn over(self, state: &LeaseState, consequence: &str) {
-        let name = self.lease.name();
+        let (name, message) = (self.lease.name(), in_words(state));
+        let why = message.strip_prefix("ended: ").unwrap_or(&message);
         self.reporter.say(
             Weight::Error,
             "lost",
@@ -130,9 +131,9 @@ impl JobReporter<'_> {
                 "lease": name.as_str(),
                 "token": self.lease.token().to_string(),
                 "cause": state.word(),
-                "message": in_words(state),
+                "message": message,
             }),
-            format_args!("the lease {name:?} has ended ({}): {consequence}", in_words(state)),
+            format_args!("the lease {name:?} has ended ({why}): {consequence}"),
         );
     }
 

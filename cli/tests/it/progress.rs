@@ -56,6 +56,7 @@ fn the_end_of_the_longest_hold_is_announced_and_told() {
     // While there is time: the stop begins 1.5 s before the end.
     let (near, over) = (ran.stderr.find("its maximum hold is near"), ran.stderr.find("has ended ("));
     assert!(near.is_some() && near < over, "{}", ran.stderr);
+    assert!(!ran.stderr.contains("(ended"), "{}", ran.stderr);
     assert!(ran.stderr.contains("--on-overrun ended with exit status: 3"), "{}", ran.stderr);
 }
 
