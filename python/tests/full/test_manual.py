@@ -1,0 +1,31 @@
+"""The Python blocks of the manual run as they stand, one after the other."""
+
+import re
+from pathlib import Path
+
+from support import run
+
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "python.md"
+
+USE = """
+from fastapi.testclient import TestClient
+
+assert report() is lh.SKIPPED
+assert election.leader() is None
+assert send_invoice.apply((7,)).get() is None
+assert send_invoice.apply((7,)).get() == lh.SKIPPED
+
+with TestClient(app) as http:
+    assert int(http.post("/orders/7/ship").json()["token"]) > 0
+    with client.lock("order/7", wait=0):
+        assert http.post("/orders/7/ship").status_code == 409
+"""
+
+
+def test_every_python_block_runs(sqlite_url, monkeypatch):
+    blocks = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
+    assert "max_hold=" in blocks[0]
+    monkeypatch.setenv("LEASEHOLD_STORE", sqlite_url)
+    output = run("\n".join([*blocks, USE]))
+    for line in ("writing b with token", "web-1 leads with token", "report for", "sending invoice 7"):
+        assert output.count(line) == 1, output
