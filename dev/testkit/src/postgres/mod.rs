@@ -30,4 +30,4 @@ pub use crate::redis::StartError;
 pub use options::PostgresOptions;
 pub use pooler::PgBouncer;
 pub use server::PostgresServer;
-pub use template::program;
+pub use template::{program, remove_template};

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::chown;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::LazyLock;
+use std::sync::OnceLock;
 
 use crate::Scratch;
 use crate::scratch::set_mode;
@@ -72,7 +72,15 @@ pub fn program(name: &str) -> PathBuf {
     newest.map_or_else(|| PathBuf::from(name), |(_, path)| path)
 }
 
-static TEMPLATE: LazyLock<Result<Scratch, String>> = LazyLock::new(|| make().map_err(|e| e.to_string()));
+static TEMPLATE: OnceLock<Result<Scratch, String>> = OnceLock::new();
+
+/// Removes the empty cluster that servers are copied from; none can start afterwards. For a process without a
+/// [`RUN_MARK`](crate::RUN_MARK), after which nobody cleans up.
+pub fn remove_template() {
+    if let Some(Ok(template)) = TEMPLATE.get() {
+        let _ = fs::remove_dir_all(template.path());
+    }
+}
 
 /// An empty cluster, made once for this process.
 fn make() -> io::Result<Scratch> {
@@ -100,7 +108,8 @@ fn make() -> io::Result<Scratch> {
 
 /// Copies the empty cluster to `to`.
 pub(super) fn copy(to: &Path) -> io::Result<()> {
-    let template = TEMPLATE.as_ref().map_err(|why| io::Error::other(why.clone()))?;
+    let template = TEMPLATE.get_or_init(|| make().map_err(|e| e.to_string()));
+    let template = template.as_ref().map_err(|why| io::Error::other(why.clone()))?;
     let status = Command::new("cp").arg("-a").arg(template.join("data")).arg(to).status()?;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("cp failed ({status})"))) }
 }
