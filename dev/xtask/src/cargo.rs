@@ -44,13 +44,16 @@ impl Counts {
     }
 
     /// Reads `test result: ok. 3 passed; 0 failed; 1 ignored; …`, and the `80 defects, 0 errors, …` of the
-    /// mutants, where each defect that was found is a test passed, and `SKIPPED` and `FLAKY` lines.
+    /// mutants, where each defect that was found is a test passed, `SKIPPED` and `FLAKY` lines, and pytest's summary.
     pub(crate) fn of_line(line: &str) -> Option<Counts> {
         if line.starts_with("SKIPPED ") {
             return Some(Counts { skipped: vec![line.to_owned()], ..Counts::default() });
         }
         if line.starts_with("FLAKY ") {
             return Some(Counts { flaky: vec![line.to_owned()], ..Counts::default() });
+        }
+        if line.starts_with('=') {
+            return Counts::of_pytest(line);
         }
         if let Some((defects, rest)) = line.split_once(" defects, ") {
             let (errors, _) = rest.split_once(" errors")?;
@@ -64,6 +67,24 @@ impl Counts {
                 Some((n, "passed")) => found.passed = n.parse().ok()?,
                 Some((n, "failed")) => found.failed = n.parse().ok()?,
                 Some((n, "ignored")) => found.ignored = n.parse().ok()?,
+                _ => {}
+            }
+        }
+        Some(found)
+    }
+
+    /// Reads `=== 1 failed, 3 passed, 1 skipped in 2.50s ===`.
+    fn of_pytest(line: &str) -> Option<Counts> {
+        let (counts, _) = line.trim_matches(['=', ' ']).split_once(" in ")?;
+        let mut found = Counts::default();
+        for part in counts.split(", ") {
+            let (n, outcome) = part.split_once(' ')?;
+            let n: u64 = n.parse().ok()?;
+            match outcome {
+                // A skipped test also has a `SKIPPED` line, which takes it off again.
+                "passed" | "skipped" => found.passed += n,
+                "failed" | "error" | "errors" => found.failed += n,
+                "xfailed" => found.ignored += n,
                 _ => {}
             }
         }
@@ -297,12 +318,13 @@ pub(crate) fn pass_through(output: impl std::io::Read, mut to: impl Write) -> (C
 const FAILURES_MAX: usize = 20;
 const FAILURE_CHARS: usize = 300;
 
-/// Whether a line names a test that failed, as libtest, the suite and the mutants write it, or says why.
+/// Whether a line names a test that failed, as libtest, pytest, the suite and the mutants write it, or says why.
 fn names_a_failure(line: &str) -> bool {
     let test = line
         .strip_prefix("test ")
         .is_some_and(|rest| rest.ends_with("FAILED") && !rest.starts_with("result"));
-    test || line.starts_with("ERROR: ") || is_panic(line)
+    let in_python = line.starts_with("FAILED python/") || line.starts_with("ERROR python/");
+    test || in_python || line.starts_with("ERROR: ") || is_panic(line)
 }
 
 fn is_panic(line: &str) -> bool {
@@ -335,6 +357,17 @@ mod tests {
         let mut copy = Vec::new();
         assert_eq!(pass_through(output.as_bytes(), &mut copy).0.passed, 4);
         assert_eq!(copy, output.as_bytes());
+    }
+
+    #[test]
+    fn pytest_is_counted_and_its_failures_are_kept() {
+        let output = "=== test session starts ===\nFAILED python/tests/a.py::b - late\n\
+                      SKIPPED python/tests/a.py::c - Skipped: why\n\
+                      = 1 failed, 3 passed, 1 skipped, 9 deselected, 2 errors in 65.20s (0:01:05) =\n";
+        let (counts, failures) = pass_through(output.as_bytes(), std::io::sink());
+        assert_eq!((counts.really_passed(), counts.failed, counts.skipped.len()), (3, 3, 1));
+        assert_eq!(failures, ["FAILED python/tests/a.py::b - late"]);
+        assert_eq!(Counts::of_line("=== no tests ran in 0.01s ==="), None);
     }
 
     #[test]

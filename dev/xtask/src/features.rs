@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use crate::cargo::{Cargo, Counts, root, target_dir};
 use crate::leftovers::Marked;
+use crate::python;
 
 /// Packages with features of their own.
 const PACKAGES: &[(&str, &str)] =
@@ -53,6 +54,11 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
             let tree = Cargo::new("tree").args(one).args(["-e", "normal,build", "--prefix", "none"]);
             refuse_banned(&tree.output()?, feature)?;
         }
+    }
+    // The Python package only passes its features on to the facade.
+    for features in ["--no-default-features", "--all-features"] {
+        let check = Cargo::new("check").args(["--quiet", "-p", python::PACKAGE, features]);
+        check.env(python::NO_INTERPRETER, "1").run(mark, until)?;
     }
     // No other build of the tests leaves a store out.
     let bare = ["-p", "leasehold", "--no-default-features", "--test", "it", "whose_feature_is_off"];

@@ -32,6 +32,7 @@ mod pages;
 mod parts;
 mod portable;
 mod promises;
+mod python;
 mod readme;
 mod releases;
 mod side_by_side;
@@ -69,6 +70,8 @@ Usage: cargo xtask COMMAND
   bench --baseline    write the request counts that the full tier compares with
   bench --migration   measure what a migration from Redis to etcd costs
   bench --quorum      measure an acquire on a quorum of five Redis servers
+  bench python [ARG...]
+                      measure the Python package beside redis-py's lock
   overhead            count what metrics and tracing add to a lease in memory (needs valgrind)
 ";
 
@@ -87,6 +90,7 @@ fn main() -> ExitCode {
         Some("bench") if rest == ["--baseline"] => baseline(),
         Some("bench") if rest == ["--migration"] => measure("moving_speed::"),
         Some("bench") if rest == ["--quorum"] => measure("quorum_speed::"),
+        Some("bench") if rest.first() == Some(&"python") => python::bench(&rest[1..]),
         Some("bench") => optimised("leasehold-bench", &rest),
         Some("overhead") => overhead::command(),
         Some("sim") => optimised("leasehold-sim", &rest),
@@ -96,6 +100,7 @@ fn main() -> ExitCode {
         }
         _ => Err(USAGE.to_owned()),
     };
+    leasehold_testkit::postgres::remove_template();
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {

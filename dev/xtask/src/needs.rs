@@ -78,6 +78,24 @@ pub(crate) fn install_for_dist() -> Result<String, String> {
     install_missing(&packages, can_install())
 }
 
+/// Checks for a Python that can make the virtual environment of `tier`, and installs Debian's if there is none.
+///
+/// # Errors
+/// As [`install`], or the version that is needed.
+pub(crate) fn python(tier: Tier) -> Result<(), String> {
+    // The pinned frameworks need a later version than the package.
+    let minor = if tier == Tier::Default { 10 } else { 11 };
+    let probe = format!("import ensurepip, sys, venv; sys.exit(sys.version_info < (3, {minor}))");
+    let works =
+        || Command::new("python3").args(["-c", &probe]).output().is_ok_and(|out| out.status.success());
+    if works() {
+        return Ok(());
+    }
+    let need = format!("python3 must be Python 3.{minor} or later, with venv");
+    install_missing(&["python3", "python3-venv"], can_install()).map_err(|why| format!("{need}: {why}"))?;
+    if works() { Ok(()) } else { Err(need) }
+}
+
 fn can_install() -> bool {
     // The owner of /proc/self is the effective user.
     std::fs::metadata("/proc/self").is_ok_and(|own| own.uid() == 0) && exists(Path::new("apt-get"))

@@ -11,7 +11,8 @@ use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::{MODEL, SHARED_FEATURES, Target, Targets};
 use crate::{
-    api, campaigns, client_cases, dist, docs, features, portable, promises, readme, releases, versions,
+    api, campaigns, client_cases, dist, docs, features, portable, promises, python, readme, releases,
+    versions,
 };
 
 /// One part of the test run.
@@ -62,6 +63,8 @@ pub(crate) const PARTS: &[Part] = &[
     per_package(part("tests", Tier::Default, 25, tests, "unit and integration tests, a short simulation, and the conformance suite")),
     per_package(part("doctests", Tier::Default, 15, doctests, "the Rust examples of the API and the manual")),
     part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
+    per_package(part("python", Tier::Default, 30, python::default_tier, "the Python package: ruff, mypy, and pytest on real servers")),
+    per_package(part("python-full", Tier::Full, 45, python::full_tier, "the Python package under gunicorn, Celery and forks, and beside Rust and CLI holders")),
     per_package(part("long", Tier::Full, 60, long, "fault tests of each store, the suite over TLS, models, request counts; needs micromamba")),
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
     part("campaigns", Tier::Full, 35, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen; needs micromamba"),
@@ -76,6 +79,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("portable", Tier::Release, 50, portable, "macOS and Windows compile; the core and the suite pass under Wine; needs rustup"),
     part("rustdoc", Tier::Release, 15, rustdoc, "the API documentation builds without warnings"),
     part("packages", Tier::Release, 45, packages, "each crate builds from its own package"),
+    part("wheel", Tier::Release, 90, python::wheel, "the Python package installs from a path, from git, and as a wheel without Rust"),
     part("dist", Tier::Release, 120, dist, "the static binary passes the CLI's tests, and works in an empty root and in its image; needs rustup and micromamba"),
     part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
@@ -132,7 +136,7 @@ impl Turn<'_> {
 }
 
 /// The sum, or all failures.
-fn both(first: Result<Counts, String>, second: Result<Counts, String>) -> Result<Done, String> {
+pub(crate) fn both(first: Result<Counts, String>, second: Result<Counts, String>) -> Result<Done, String> {
     match (first, second) {
         (Ok(mut counts), Ok(more)) => {
             counts.add(more);
@@ -269,6 +273,8 @@ fn packages(turn: &Turn<'_>) -> Result<Done, String> {
         .args(["--workspace", "--allow-dirty"])
         // The testkit is not published, so a package cannot depend on it.
         .args(["--exclude=leasehold-testkit", "--exclude=leasehold-bench", "--exclude=xtask"])
+        // It ships as a wheel.
+        .args(["--exclude", python::PACKAGE])
         .with_kubernetes_version()
         .env("CARGO_TARGET_DIR", folder.to_string_lossy());
     cargo.run(turn.mark, turn.until).map(|_| Done::Note("built".to_owned()))

@@ -9,6 +9,7 @@ use leasehold_testkit::redis::RedisServer;
 
 use crate::cargo::{Cargo, Counts, root, target_dir};
 use crate::leftovers::Marked;
+use crate::python;
 use crate::targets::SHARED_FEATURES;
 
 const MACOS: &str = "aarch64-apple-darwin";
@@ -42,7 +43,8 @@ fn check_macos(zig: &Path, mark: &Marked, until: Instant) -> Result<(), String> 
     }
     let cargo = Cargo::new("clippy")
         .args(SHARED_FEATURES)
-        .args(["--target", MACOS, "--", "-D", "warnings"])
+        .args(["-p", python::PACKAGE, "--target", MACOS, "--", "-D", "warnings"])
+        .env(python::NO_INTERPRETER, "1")
         .env("CC_aarch64_apple_darwin", text(&root().join("dev/xtask/cc-for-macos")))
         .env("AR_aarch64_apple_darwin", "ar")
         .env("LEASEHOLD_ZIG", text(&compiler))

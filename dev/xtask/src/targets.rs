@@ -8,6 +8,7 @@
 //! | `setup_conformance` | all setups |
 //! | `mutants`, `defects` | built apart, with the mutants compiled in |
 //! | `suite` | built apart, for Windows |
+//! | the Python package's library | none: its tests are in Python |
 
 use std::time::Instant;
 
@@ -45,17 +46,17 @@ pub(crate) struct Target {
     /// The name of the package's directory.
     pub(crate) folder: String,
     pub(crate) name: String,
-    /// `lib`, `bin`, `example` or `test`.
+    /// `lib`, `cdylib`, `bin`, `example` or `test`.
     pub(crate) kind: String,
     /// Whether plain `cargo test -p PACKAGE` runs it.
     by_default: bool,
 }
 
 impl Target {
-    /// The first tier that runs tests of it; none for examples, build scripts, mutants and the Wine suite.
+    /// The first tier that runs tests of it; none for examples, build scripts, Python's library, mutants and the Wine suite.
     pub(crate) fn tier(&self) -> Option<Tier> {
         match (&*self.kind, self.role()) {
-            ("example" | "custom-build", _) | ("test", "mutants" | "defects" | "suite") => None,
+            ("example" | "custom-build" | "cdylib", _) | ("test", "mutants" | "defects" | "suite") => None,
             ("lib" | "bin", _) if !self.by_default => None,
             ("test", "setup_conformance") => Some(Tier::AllSetups),
             ("test", "long" | "real_time") => Some(Tier::Full),
@@ -220,6 +221,12 @@ mod tests {
     fn the_default_tier_runs_the_short_simulation() {
         let sim = Targets::of(&["sim".to_owned()]).expect("it exists").up_to(Tier::Default);
         assert!(names(&sim).contains(&"seeds"), "{sim:?}");
+    }
+
+    #[test]
+    fn the_python_package_has_no_rust_test_to_build() {
+        let python = Targets::of(&["python".to_owned()]).expect("it exists");
+        assert!(!python.is_empty() && python.up_to(Tier::AllSetups).is_empty(), "{python:?}");
     }
 
     /// If this fails, give the CLI a dev-dependency with the feature that it lacks.

@@ -12,7 +12,7 @@ use crate::journal::{Finished, Journal};
 use crate::leftovers::Marked;
 use crate::parts::{Done, PARTS, Part, Turn};
 use crate::targets::Targets;
-use crate::{Outcome, needs, table};
+use crate::{Outcome, needs, python, table};
 
 const SEED: &str = "PROPTEST_RNG_SEED";
 /// The value that `.cargo/config.toml` gives [`SEED`] unless the user has set it.
@@ -64,7 +64,10 @@ impl Options {
     }
 
     fn chosen(&self) -> Vec<&'static Part> {
+        let has_python = self.packages.is_empty()
+            || self.packages.iter().any(|name| name == "python" || name == python::PACKAGE);
         let is_wanted = |part: &&Part| match self.parts.is_empty() {
+            true if part.name.starts_with("python") && !has_python => false,
             true => part.tier <= self.tier && (part.is_per_package || !self.is_narrowed()),
             false => self.parts.iter().any(|name| name == part.name),
         };
@@ -114,6 +117,10 @@ pub(crate) fn run(options: Options) -> Outcome {
         needs::conda_servers()?;
     }
     println!("{}", needs::install(parts.iter().map(|part| part.tier).fold(options.tier, Tier::max))?);
+    let in_python = parts.iter().filter(|part| matches!(part.name, "python" | "python-full" | "wheel"));
+    if let Some(tier) = in_python.map(|part| part.tier).max() {
+        needs::python(tier)?;
+    }
     let mut rows = vec![["part", "took", "result"].map(str::to_owned).to_vec()];
     let (mut total, mut failures) = (Counts::default(), Vec::new());
     for part in parts {
@@ -210,16 +217,18 @@ mod tests {
 
     #[test]
     fn options_choose_parts() {
-        assert_eq!(names(&[]), ["build", "tests", "doctests", "pages"]);
+        assert_eq!(names(&[]), ["build", "tests", "doctests", "pages", "python"]);
         let full = names(&["--full"]);
         assert!(["tests", "mutants", "endurance"].iter().all(|part| full.contains(part)), "{full:?}");
         assert!(!full.contains(&"setups"), "{full:?}");
         assert_eq!(
             names(&["--release"])[full.len()..],
-            ["features", "tls", "portable", "rustdoc", "packages", "dist"]
+            ["features", "tls", "portable", "rustdoc", "packages", "wheel", "dist"]
         );
         assert_eq!(names(&["--all-setups", "--full"]).len(), PARTS.len());
         assert_eq!(names(&["-p", "cli", "--full"]), ["build", "tests", "doctests", "long"]);
+        assert_eq!(names(&["-p", "python"]), ["build", "tests", "doctests", "python"]);
+        assert_eq!(names(&["--", "fork"]), ["build", "tests", "doctests", "python"]);
         assert_eq!(names(&["setups"]), ["setups"]);
         assert!(Options::parse(&["nonsense"]).is_err() && Options::parse(&["-p"]).is_err());
     }
