@@ -105,13 +105,8 @@ impl Lease {
         let held = self.held.get()?;
         let (mut states, context) = (held.states.clone(), held.context.clone());
         Call::start(&held.context, bell, async move {
-            let is_lost =
-                states.wait_for(LeaseState::is_over).map(|state| state.is_ok_and(|state| state.is_loss()));
-            Ok(if limit == Duration::MAX {
-                is_lost.await
-            } else {
-                context.timeout(limit, is_lost).await == Some(true)
-            })
+            let is_lost = async { states.wait_for(LeaseState::is_over).await.is_ok_and(|it| it.is_loss()) };
+            Ok(context.timeout(limit, is_lost).await == Some(true))
         })
     }
 

@@ -35,7 +35,7 @@ pub(crate) fn duration(value: &Bound<'_, PyAny>, what: &str) -> Fallible<Duratio
 }
 
 /// The name and keywords of a lock or an election.
-#[pyclass(frozen, skip_from_py_object, module = "leasehold_lock._native")]
+#[pyclass(frozen, module = "leasehold_lock._native")]
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) name: LeaseName,
@@ -96,7 +96,7 @@ impl Options {
 }
 
 /// What a job runs once for.
-#[pyclass(frozen, skip_from_py_object, module = "leasehold_lock._native")]
+#[pyclass(frozen, module = "leasehold_lock._native")]
 #[derive(Clone)]
 pub(crate) struct Job(pub(crate) Arc<dyn Fn(Lock) -> OncePer + Send + Sync>);
 
