@@ -1,10 +1,13 @@
 """Fixtures. `cargo xtask test python` starts the servers, and names them in the environment."""
 
 import os
+import socket
 import subprocess
 import uuid
 
 import pytest
+
+import leasehold_lock as lh
 
 pytest.register_assert_rewrite("support")
 
@@ -38,6 +41,45 @@ def url(request):
 @pytest.fixture(params=["redis", "postgres"])
 def server_url(request):
     return request.getfixturevalue(f"{request.param}_url")
+
+
+@pytest.fixture
+def urls(redis_url, postgres_url, sqlite_url):
+    """For a slow test, which runs on all stores at once."""
+    return [redis_url, postgres_url, sqlite_url]
+
+
+@pytest.fixture
+def closed_port():
+    """A loopback port that refuses connections, and that nobody else can take."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield reserved.getsockname()[1]
+
+
+@pytest.fixture
+def connect():
+    """`connect(url)` makes a client that is closed after the test."""
+    clients = []
+
+    def make(url):
+        clients.append(client := lh.Client(url))
+        return client
+
+    yield make
+    for client in clients:
+        client.close()
+
+
+@pytest.fixture
+def client(connect, url):
+    return connect(url)
+
+
+@pytest.fixture
+def memory(connect, name):
+    """A client for behaviour that no store affects. It has no latency, so limits can be very short."""
+    return connect(f"memory://{name}")
 
 
 @pytest.fixture

@@ -1,5 +1,6 @@
 """Processes, polling and network faults. Scripts can import this module too."""
 
+import json
 import os
 import queue
 import signal
@@ -10,13 +11,18 @@ import textwrap
 import threading
 import time
 import traceback
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from urllib.parse import urlsplit
+
+import leasehold_lock as lh
 
 # In seconds. Only a failing test waits this long.
 LIMIT = 20
 # For a lease that has to end soon, but must survive a loaded machine until then.
 TTL = 1.5
+# A `max_hold` or a wait that is meant to run out.
+SOON = 0.2
 
 
 @contextmanager
@@ -96,6 +102,48 @@ def until(predicate, limit=LIMIT):
         assert time.monotonic() < deadline, f"still false after {limit} s"
         time.sleep(0.02)
     return result
+
+
+def spawn(work, *args):
+    """Calls `work` in a new thread, which cannot keep a failed run from exiting. Returns a Future."""
+    future = Future()
+
+    def call():
+        try:
+            future.set_result(work(*args))
+        except BaseException as error:
+            future.set_exception(error)
+
+    _start(call)
+    return future
+
+
+def together(work, items):
+    """Calls `work` for all items at once, and returns the results."""
+    futures = [spawn(work, item) for item in items]
+    for future in futures:
+        future.exception(2 * LIMIT)
+    return [future.result() for future in futures]
+
+
+def is_free(client, name, **options):
+    """Whether one try gets the lock. The default TTL exceeds LIMIT, so `until` never sees it expire."""
+    try:
+        with client.lock(name, wait=0, **options):
+            return True
+    except lh.Held:
+        return False
+
+
+def inspected(cli, url, name):
+    done = cli("inspect", "--store", url, "--json", name)
+    assert done.returncode == 0, done.stderr
+    return json.loads(done.stdout)
+
+
+def force_release(cli, url, lease):
+    done = cli("force-release", "--store", url, "--token", lease.token, "--reason", "a test", lease.name)
+    assert done.returncode == 0, done.stderr
 
 
 def with_params(url, params):
