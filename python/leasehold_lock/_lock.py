@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from types import FrameType
 from typing import NamedTuple, TypeVar
 
 from . import _native
@@ -50,7 +52,8 @@ class Lock:
 
     def __init__(self, request: Request) -> None:
         self._request = request
-        self._blocks: list[Block] = []
+        # Each open block, with the frame of its `with` statement.
+        self._blocks: dict[Block, FrameType] = {}
 
     def __enter__(self) -> Lease:
         return self._push(self._request.enter())
@@ -65,17 +68,16 @@ class Lock:
         await self._pop().__aexit__(kind, error, traceback)
 
     def _push(self, block: Block) -> Lease:
-        self._blocks.append(block)
+        self._blocks[block] = sys._getframe(2)
         return block.lease
 
     def _pop(self) -> Block:
-        if len(self._blocks) > 1:
-            for block in reversed(enclosing_blocks()):
-                if block in self._blocks:
-                    self._blocks.remove(block)
-                    return block
-        # A framework may leave a block in another thread or context than it entered it in.
-        return self._blocks.pop(0)
+        # A framework may resume a generator in another thread and context, and `ExitStack` uses other frames.
+        blocks, frame = self._blocks.copy(), sys._getframe(2)
+        own = [block for block in blocks if blocks[block] is frame]
+        block = (own or [block for block in enclosing_blocks() if block in blocks] or list(blocks)[:1])[-1]
+        del self._blocks[block]
+        return block
 
 
 class Leader(NamedTuple):

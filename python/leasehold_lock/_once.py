@@ -10,7 +10,7 @@ from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, Typ
 
 from . import _native
 from ._block import Block
-from ._errors import Done
+from ._errors import ConfigError, Done
 from ._lease import Lease
 from ._lock import Request, finished
 
@@ -83,6 +83,11 @@ def decorate(
         return SKIPPED
 
     wrapper: Any = functools.wraps(work)(arun if inspect.iscoroutinefunction(work) else run)
-    # Celery and FastAPI read the signature.
-    wrapper.__signature__ = inspect.signature(functools.partial(work, *[None] * leading))
+    try:
+        # Celery and FastAPI read the signature.
+        wrapper.__signature__ = inspect.signature(functools.partial(work, *[None] * leading))
+    except (TypeError, ValueError):
+        raise ConfigError(
+            "a job is a function that takes the lease first, and then a period if it has one"
+        ) from None
     return wrapper

@@ -105,7 +105,10 @@ impl Job {
     #[staticmethod]
     fn per(period: &Bound<'_, PyAny>, tz: Option<&Bound<'_, PyAny>>) -> Fallible<Self> {
         if tz.is_none() && !period.is_instance_of::<PyString>() {
-            let length = duration(period, "a period")?;
+            // `datetime` could not express a longer period's end.
+            let length =
+                Some(duration(period, "a period")?).filter(|length| length.as_secs() <= 1_000 * 365 * 86_400);
+            let length = length.ok_or_else(|| wrong("a period", "at most 1,000 years"))?;
             return Ok(Job(Arc::new(move |lock| lock.once_per(length))));
         }
         let unit = match period.extract::<String>().unwrap_or_default().as_str() {

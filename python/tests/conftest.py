@@ -20,12 +20,12 @@ def _required(variable):
 
 @pytest.fixture(scope="session")
 def redis_url():
-    return _required("LEASEHOLD_TEST_REDIS")
+    return _required("LEASEHOLD_TEST_REDIS_URL")
 
 
 @pytest.fixture(scope="session")
 def postgres_url():
-    return _required("LEASEHOLD_TEST_POSTGRES")
+    return _required("LEASEHOLD_TEST_POSTGRES_URL")
 
 
 @pytest.fixture

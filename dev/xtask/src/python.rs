@@ -83,8 +83,8 @@ fn pytest(turn: &Turn<'_>, venv: &Venv, tier: Tier) -> Result<Counts, String> {
         .args(turn.filter.into_iter().flat_map(|filter| ["-k", filter]))
         .current_dir(root())
         .env("PYTHONPATH", stage("debug")?)
-        .env("LEASEHOLD_TEST_REDIS", redis.url())
-        .env("LEASEHOLD_TEST_POSTGRES", format!("postgres://postgres@{}/postgres", postgres.addr()))
+        .env("LEASEHOLD_TEST_REDIS_URL", redis.url())
+        .env("LEASEHOLD_TEST_POSTGRES_URL", format!("postgres://postgres@{}/postgres", postgres.addr()))
         .env("LEASEHOLD_TEST_CLI", built.join("leasehold"));
     Steps::of(turn).run_all(vec![job(&format!("pytest-{}", tier.name()), command)])
 }
