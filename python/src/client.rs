@@ -37,8 +37,9 @@ impl Client {
         let (url, watchdog) = (self.url.clone(), Watchdog::global().map_err(failure)?);
         let context = watchdog.context();
         let connect = async move {
-            let backend = Registry::default().connect_url(url, &watchdog).await;
-            let backend = backend.map_err(|error| Failure::of_kind(error.kind(), error.to_string()))?;
+            let backend = Registry::default().connect_url(url.clone(), &watchdog).await;
+            let backend =
+                backend.map_err(|e| Failure::of_kind(e.kind(), format!("{:.200}: {e}", url.to_string())))?;
             Ok(LeaseClient::with_backend(backend, &watchdog))
         };
         let connecting = unwound(connect).boxed().shared();
