@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
 from . import _native
-from ._errors import Lost
+from ._errors import Error, Lost
 from ._lease import Lease
 from ._wait import LoopBell, await_call, loop_bell, wait
 
@@ -30,9 +32,9 @@ def _cancellations(task: asyncio.Task[Any], withdraw_one: bool = False) -> int:
     return 0
 
 
-def enclosing_blocks() -> list[Block]:
-    """The open blocks around the caller, outermost first. Tasks and threads that they started have none."""
-    blocks = [block for block in _entered.get() if block in open_blocks]
+def enclosing_blocks(name: str) -> list[Block]:
+    """The open blocks of `name` around the caller, outermost first. Their tasks and threads have none."""
+    blocks = [block for block in _entered.get() if block.lease.name == name and block in open_blocks]
     if not blocks:
         return blocks
     thread, task = threading.get_ident(), _current_task()
@@ -42,8 +44,9 @@ def enclosing_blocks() -> list[Block]:
 class Block:
     """Opens when its lease is granted."""
 
-    def __init__(self, name: str, held: _native.Lease) -> None:
+    def __init__(self, name: str, held: _native.Lease, is_job: bool) -> None:
         self.held = held
+        self._is_job = is_job
         self.lease = Lease(name, held)
         self.thread = threading.get_ident()
         self.task = _current_task()
@@ -51,7 +54,7 @@ class Block:
         self._watch: tuple[LoopBell, _native.Call[bool]] | None = None
         # How many cancellations the task had before the one for a loss.
         self._cancelled_after: int | None = None
-        _entered.set((*(block for block in _entered.get() if block in open_blocks), self))
+        _entered.set((*filter(open_blocks.__contains__, _entered.get()), self))
         open_blocks.add(self)
 
     def cancel_on_loss(self) -> None:
@@ -74,30 +77,20 @@ class Block:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self._close(error):
-            try:
-                wait(partial(self.held.complete, error is None))
-            except Lost:
-                if self._reports_loss(error):
-                    raise
-            finally:
-                self.held.abandon()
+            with self._releasing(error) as shield:
+                wait(partial(self.held.complete, error is None), shield)
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         task = self.task
         if self._close(error):
-            try:
-                if task and self._cancelled_after is not None:
-                    is_only_ours = _cancellations(task, withdraw_one=True) <= self._cancelled_after
-                    if is_only_ours and isinstance(error, asyncio.CancelledError):
-                        error = None
+            if task and self._cancelled_after is not None:
+                is_only_ours = _cancellations(task, withdraw_one=True) <= self._cancelled_after
+                if is_only_ours and isinstance(error, asyncio.CancelledError):
+                    error = None
+            with self._releasing(error) as shield:
                 # A coroutine that is being closed may not await.
                 if not isinstance(error, GeneratorExit):
-                    await await_call(partial(self.held.complete, error is None))
-            except Lost:
-                if self._reports_loss(error):
-                    raise
-            finally:
-                self.held.abandon()
+                    await await_call(partial(self.held.complete, error is None), shield)
 
     def _close(self, error: BaseException | None) -> bool:
         """Returns whether this process has to release the lease."""
@@ -111,7 +104,22 @@ class Block:
             self.held.mark_cut_off()
         return was_open and not self.held.is_inherited()
 
-    def _reports_loss(self, error: BaseException | None) -> bool:
-        """A loss replaces the body's error, unless that is a loss too, or Ctrl-C or a cancellation."""
-        self.was_lost = True
-        return error is None or (isinstance(error, Exception) and not isinstance(error, Lost))
+    @contextmanager
+    def _releasing(self, error: BaseException | None) -> Iterator[bool]:
+        """Yields whether the release records a job. That must outlive an interruption, or the job repeats."""
+        records = self._is_job and error is None
+        try:
+            yield records
+        except Lost:
+            self.was_lost = True
+            # A loss replaces the body's error, unless that is a loss too, or Ctrl-C or a cancellation.
+            if error is None or (isinstance(error, Exception) and not isinstance(error, Lost)):
+                raise
+        except BaseException as raised:
+            if records and not isinstance(raised, Error):
+                # The interpreter waits for this thread, and so for the record, before it exits.
+                with suppress(RuntimeError):
+                    threading.Thread(target=self.lease.wait_lost, daemon=False).start()
+            raise
+        finally:
+            self.held.abandon()

@@ -5,8 +5,8 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import AsyncExitStack, ExitStack
 from functools import partial
-from types import FrameType
 from typing import NamedTuple, TypeVar
 
 from . import _native
@@ -28,15 +28,15 @@ class Request:
         self.options = _native.Options(name, options, is_election)
 
     def enter(self, job: _native.Job | None = None) -> Block:
-        return Block(self.name, wait(self._acquire(job)))
+        return Block(self.name, wait(self._acquire(job)), job is not None)
 
     async def aenter(self, job: _native.Job | None = None) -> Block:
-        block = Block(self.name, await await_call(self._acquire(job)))
+        block = Block(self.name, await await_call(self._acquire(job)), job is not None)
         block.cancel_on_loss()
         return block
 
     def _acquire(self, job: _native.Job | None) -> Callable[[_native.Bell], _native.Call[_native.Lease]]:
-        enclosing = [block.held for block in enclosing_blocks() if block.lease.name == self.name]
+        enclosing = [block.held for block in enclosing_blocks(self.name)]
         return partial(self.client().acquire, self.options, job, enclosing)
 
 
@@ -47,13 +47,20 @@ def finished(result: T) -> T:
     return result
 
 
+def _opener() -> object:
+    """The frame of the `with` statement that enters or leaves a `Lock`, or the exit stack that does."""
+    frame = sys._getframe(3)
+    stack = frame.f_locals.get("self") if frame.f_globals.get("__name__") == "contextlib" else None
+    return stack if isinstance(stack, (ExitStack, AsyncExitStack)) else frame
+
+
 class Lock:
     """A lock for `with` and `async with`. Threads and tasks may share it, and then exclude each other."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
-        # Each open block, with the frame of its `with` statement.
-        self._blocks: dict[Block, FrameType] = {}
+        # Each open block, with the result of `_opener`.
+        self._blocks: dict[Block, object] = {}
 
     def __enter__(self) -> Lease:
         return self._push(self._request.enter())
@@ -68,14 +75,17 @@ class Lock:
         await self._pop().__aexit__(kind, error, traceback)
 
     def _push(self, block: Block) -> Lease:
-        self._blocks[block] = sys._getframe(2)
+        self._blocks[block] = _opener()
         return block.lease
 
     def _pop(self) -> Block:
-        # A framework may resume a generator in another thread and context, and `ExitStack` uses other frames.
-        blocks, frame = self._blocks.copy(), sys._getframe(2)
-        own = [block for block in blocks if blocks[block] is frame]
-        block = (own or [block for block in enclosing_blocks() if block in blocks] or list(blocks)[:1])[-1]
+        # A framework may resume a generator in another thread and context.
+        blocks, opener = self._blocks.copy(), _opener()
+        if not blocks:
+            raise ConfigError("this lock has no open block to leave: use it in a `with` statement")
+        own = [block for block in blocks if blocks[block] is opener]
+        own = own or [block for block in enclosing_blocks(self._request.name) if block in blocks]
+        block = own[-1] if own else next(iter(blocks))
         del self._blocks[block]
         return block
 

@@ -36,8 +36,8 @@ def _borrow_bell() -> _native.Bell:
     return bell
 
 
-def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
-    """Blocks this thread or greenlet until the call ends. An exception, such as Ctrl-C, cancels it."""
+def wait(start: Callable[[_native.Bell], _native.Call[T]], shield: bool = False) -> T:
+    """Blocks this thread or greenlet until the call ends. Without `shield`, an exception cancels it."""
     bell = _borrow_bell()
     # Looked up each time, because gevent may patch it after the import.
     poller = select.poll()
@@ -50,7 +50,8 @@ def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
             if call.id in bell.take():
                 return call.result()
     finally:
-        call.cancel()
+        if not shield:
+            call.cancel()
         if len(_idle_bells) < _IDLE_BELLS_MAX:
             _idle_bells.append(bell)
 
@@ -69,9 +70,10 @@ class LoopBell:
         if not self._has_timer:
             self._tick()
 
-    def cancel(self, call: _native.Call[object]) -> None:
+    def cancel(self, call: _native.Call[object], shield: bool = False) -> None:
         self._callbacks.pop(call.id, None)
-        call.cancel()
+        if not shield:
+            call.cancel()
 
     def _dispatch(self) -> None:
         for call_id in self.bell.take():
@@ -97,8 +99,8 @@ def loop_bell() -> LoopBell:
     return found
 
 
-async def await_call(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
-    """Suspends this task until the call ends. Cancelling the task cancels the call."""
+async def await_call(start: Callable[[_native.Bell], _native.Call[T]], shield: bool = False) -> T:
+    """Suspends this task until the call ends. Without `shield`, cancelling the task cancels the call."""
     bell = loop_bell()
     ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     call = start(bell.bell)
@@ -107,4 +109,4 @@ async def await_call(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
         await ended
         return call.result()
     finally:
-        bell.cancel(call)
+        bell.cancel(call, shield)
