@@ -6,6 +6,7 @@ use std::os::unix::net::UnixStream;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use leasehold::BackendContext;
@@ -16,6 +17,9 @@ use tokio::task::AbortHandle;
 
 use crate::failure::{Failure, Fallible};
 use crate::process::{Own, locked};
+
+const SPIN: Duration = Duration::from_micros(300);
+const SKIPS_AFTER_MISS: u64 = 32;
 
 /// A result, which the Python thread converts.
 type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
@@ -111,6 +115,20 @@ impl Call {
         });
         let running = Running { task: task.abort_handle(), outcome: Mutex::new(Some(receiver)) };
         Ok(Call { id, running: Own::new(running) })
+    }
+
+    /// Gives a near store a moment to respond, because waking a sleeping thread takes about as long. After a miss, the
+    /// next calls do not spin, so a distant store or a busy machine costs almost nothing.
+    pub(crate) fn spin(self) -> Self {
+        static SKIPS: AtomicU64 = AtomicU64::new(0);
+        if SKIPS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err() {
+            let began = Instant::now();
+            while began.elapsed() < SPIN && self.running.get().is_ok_and(|it| !it.task.is_finished()) {
+                std::thread::yield_now();
+            }
+            SKIPS.store(if began.elapsed() < SPIN { 0 } else { SKIPS_AFTER_MISS }, Ordering::Relaxed);
+        }
+        self
     }
 }
 

@@ -93,7 +93,7 @@ impl Client {
             };
             Ok(Lease::new(Granted { lease, job, client }, &options, own))
         };
-        Call::start(&context, bell, lease::under(enclosing, Box::pin(acquire)))
+        Call::start(&context, bell, lease::under(enclosing, Box::pin(acquire))).map(Call::spin)
     }
 
     /// Results in the leader's label and token, or `None`.

@@ -147,6 +147,7 @@ impl Lease {
             lease.complete().await.map_err(failure)?;
             Ok(recorded?)
         })
+        .map(Call::spin)
     }
 
     /// Releases the lease in the background, if it is still held.

@@ -1,6 +1,6 @@
 //! The native half of the Python package. It starts calls on the watchdog's I/O thread, and Python waits for them.
 //!
-//! No function blocks or releases the GIL, so no Python thread is inside this module when the interpreter forks or exits.
+//! No function sleeps or releases the GIL, so no Python thread is inside this module when the interpreter forks or exits.
 //! Rust threads never call Python.
 
 mod call;

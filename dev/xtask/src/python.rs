@@ -82,7 +82,7 @@ fn pytest(turn: &Turn<'_>, venv: &Venv, tier: Tier) -> Result<Counts, String> {
         .arg(scratch.join("tests"))
         .args(turn.filter.into_iter().flat_map(|filter| ["-k", filter]))
         .current_dir(root())
-        .env("PYTHONPATH", stage("debug")?)
+        .env("PYTHONPATH", stage(&target_dir(), "debug")?)
         .env("LEASEHOLD_TEST_REDIS_URL", redis.url())
         .env("LEASEHOLD_TEST_POSTGRES_URL", format!("postgres://postgres@{}/postgres", postgres.addr()))
         .env("LEASEHOLD_TEST_CLI", built.join("leasehold"));
@@ -92,7 +92,7 @@ fn pytest(turn: &Turn<'_>, venv: &Venv, tier: Tier) -> Result<Counts, String> {
 /// The part `wheel`: each way to install the package, in a fresh environment.
 pub(crate) fn wheel(turn: &Turn<'_>) -> Result<Done, String> {
     let (steps, scratch) = (Steps::of(turn), Scratch::new());
-    let builds = folder().join("builds");
+    let builds = builds();
     let try_out = |name: &str, install: &dyn Fn(&Venv) -> Command| -> Outcome {
         let venv = steps.create(scratch.join(name))?;
         steps.run(&format!("install-{name}"), install(&venv))?;
@@ -138,9 +138,14 @@ pub(crate) fn bench(args: &[&str]) -> Outcome {
     let steps = Steps { mark: &Marked::new("bench"), until: Instant::now() + BENCH_BUILD_LIMIT };
     let mut python = steps.tools(Tier::Full)?.command("python");
     let cargo = Cargo::new("build").args(["--profile=wheel", "-p", PACKAGE]);
+    let cargo = cargo.env("CARGO_TARGET_DIR", builds().to_string_lossy());
     cargo.env(NO_INTERPRETER, "1").run(steps.mark, steps.until)?;
     let redis = RedisServer::plain().map_err(|e| e.to_string())?;
-    python.arg(source().join("bench.py")).arg(redis.url()).args(args).env("PYTHONPATH", stage("wheel")?);
+    python
+        .arg(source().join("bench.py"))
+        .arg(redis.url())
+        .args(args)
+        .env("PYTHONPATH", stage(&builds(), "wheel")?);
     // Python would search the script's folder first, and find the package without its native module.
     let status = python.env("PYTHONSAFEPATH", "1").status().map_err(|e| format!("python: {e}"))?;
     if status.success() { Ok(()) } else { Err(format!("bench.py failed ({status})")) }
@@ -154,8 +159,13 @@ fn folder() -> PathBuf {
     target_dir().join("python")
 }
 
-/// Copies the package and the library that cargo left in its folder `profile`. Returns the entry for `PYTHONPATH`.
-fn stage(profile: &str) -> Result<PathBuf, String> {
+/// The target folder of optimised builds.
+fn builds() -> PathBuf {
+    folder().join("builds")
+}
+
+/// Copies the package and the library that cargo left in `target`. Returns the entry for `PYTHONPATH`.
+fn stage(target: &Path, profile: &str) -> Result<PathBuf, String> {
     let staged = folder().join(format!("staged-{profile}"));
     if staged.exists() {
         std::fs::remove_dir_all(&staged).map_err(failed_at(&staged))?;
@@ -169,7 +179,7 @@ fn stage(profile: &str) -> Result<PathBuf, String> {
             std::fs::copy(&file, copy).map_err(failed_at(&file))?;
         }
     }
-    let library = target_dir().join(profile).join("libleasehold_lock.so");
+    let library = target.join(profile).join("libleasehold_lock.so");
     std::fs::copy(&library, package.join("_native.abi3.so")).map_err(failed_at(&library))?;
     Ok(staged)
 }
