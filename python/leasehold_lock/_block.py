@@ -58,16 +58,18 @@ class Block:
         open_blocks.add(self)
 
     def cancel_on_loss(self) -> None:
-        task, bell = self.task, loop_bell()
-        earlier = _cancellations(task) if task else 0
+        # Only a body that awaits can be cancelled, so the watch starts then.
+        if task := self.task:
+            task.get_loop().call_soon(self._watch_loss, task, _cancellations(task))
 
+    def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
         def on_end() -> None:
-            if task and call.result() and task.cancel():
+            if call.result() and task.cancel():
                 self._cancelled_after = earlier
 
-        call = self.held.ended(None, bell.bell)
-        bell.watch(call, on_end)
-        self._watch = bell, call
+        if self in open_blocks:
+            bell, call = self._watch = loop_bell(), self.held.ended(None, loop_bell().bell)
+            bell.watch(call, on_end)
 
     def __enter__(self) -> Lease:
         return self.lease

@@ -63,7 +63,7 @@ class LoopBell:
         self.bell = _native.Bell()
         self._callbacks: dict[int, Callable[[], object]] = {}
         self._has_timer = False
-        loop.add_reader(self.bell.fileno(), self._dispatch)
+        loop.add_reader(self.bell.fileno(), self.dispatch)
 
     def watch(self, call: _native.Call[object], callback: Callable[[], object]) -> None:
         self._callbacks[call.id] = callback
@@ -75,7 +75,7 @@ class LoopBell:
         if not shield:
             call.cancel()
 
-    def _dispatch(self) -> None:
+    def dispatch(self) -> None:
         for call_id in self.bell.take():
             if callback := self._callbacks.pop(call_id, None):
                 callback()
@@ -106,7 +106,9 @@ async def await_call(start: Callable[[_native.Bell], _native.Call[T]], shield: b
     call = start(bell.bell)
     try:
         bell.watch(call, lambda: None if ended.done() else ended.set_result(None))
-        await ended
+        # The call may have ended during its spin. Other tasks still get a turn.
+        bell.dispatch()
+        await (asyncio.sleep(0) if ended.done() else ended)
         return call.result()
     finally:
         bell.cancel(call, shield)

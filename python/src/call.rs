@@ -19,7 +19,6 @@ use crate::failure::{Failure, Fallible};
 use crate::process::{Own, locked};
 
 const SPIN: Duration = Duration::from_micros(300);
-const SKIPS_AFTER_MISS: u64 = 32;
 
 /// A result, which the Python thread converts.
 type Outcome = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
@@ -117,16 +116,17 @@ impl Call {
         Ok(Call { id, running: Own::new(running) })
     }
 
-    /// Gives a near store a moment to respond, because waking a sleeping thread takes about as long. After a miss, the
-    /// next calls do not spin, so a distant store or a busy machine costs almost nothing.
+    /// Gives a near store a moment to respond, because waking a sleeping thread takes about as long. After a few misses
+    /// in a row, calls rarely spin, so a distant store or a busy machine costs almost nothing.
     pub(crate) fn spin(self) -> Self {
-        static SKIPS: AtomicU64 = AtomicU64::new(0);
-        if SKIPS.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_err() {
-            let began = Instant::now();
-            while began.elapsed() < SPIN && self.running.get().is_ok_and(|it| !it.task.is_finished()) {
-                std::thread::yield_now();
+        static SINCE_HIT: AtomicU64 = AtomicU64::new(0);
+        let (misses, began) = (SINCE_HIT.fetch_add(1, Ordering::Relaxed), Instant::now());
+        while (misses < 4 || misses.is_multiple_of(32)) && began.elapsed() < SPIN {
+            if self.running.get().is_ok_and(|running| running.task.is_finished()) {
+                SINCE_HIT.store(0, Ordering::Relaxed);
+                break;
             }
-            SKIPS.store(if began.elapsed() < SPIN { 0 } else { SKIPS_AFTER_MISS }, Ordering::Relaxed);
+            std::thread::yield_now();
         }
         self
     }
