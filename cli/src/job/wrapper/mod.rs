@@ -110,8 +110,10 @@ impl Wrapper<'_> {
         // The grant is on record before the command starts, in case this process is killed.
         self.observers.flush().await;
         let result = self.terms(&client, lease, watchdog, store, &settings).await;
+        let flushing = Instant::now();
         self.observers.flush().await;
-        let is_recording = self.observers.missed() == 0;
+        // Not `missed`, which also counts the record that a release in the background has just added.
+        let is_recording = flushing.elapsed() < crate::context::history::FLUSH_LIMIT;
         match result {
             Ok(outcome) if outcome.runs_on() => {
                 // Dropped, it would close its sessions too.
