@@ -6,13 +6,13 @@ import asyncio
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
 from . import _native
-from ._errors import Error, Lost
+from ._errors import Lost
 from ._lease import Lease
 from ._wait import LoopBell, await_call, loop_bell, wait
 
@@ -44,9 +44,8 @@ def enclosing_blocks(name: str) -> list[Block]:
 class Block:
     """Opens when its lease is granted."""
 
-    def __init__(self, name: str, held: _native.Lease, is_job: bool) -> None:
+    def __init__(self, name: str, held: _native.Lease) -> None:
         self.held = held
-        self._is_job = is_job
         self.lease = Lease(name, held)
         self.thread = threading.get_ident()
         self.task = _current_task()
@@ -64,12 +63,13 @@ class Block:
 
     def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
         def on_end() -> None:
-            if call.result() and task.cancel():
+            if self in open_blocks and call.result() and task.cancel():
                 self._cancelled_after = earlier
 
         if self in open_blocks:
             bell, call = self._watch = loop_bell(), self.held.ended(None, loop_bell().bell)
-            bell.watch(call, on_end)
+            # Deferred, because the task itself may be running when the bell is read.
+            bell.watch(call, partial(task.get_loop().call_soon, on_end))
 
     def __enter__(self) -> Lease:
         return self.lease
@@ -79,8 +79,8 @@ class Block:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if self._close(error):
-            with self._releasing(error) as shield:
-                wait(partial(self.held.complete, error is None), shield)
+            with self._releasing(error):
+                wait(partial(self.held.complete, error is None))
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         task = self.task
@@ -89,10 +89,10 @@ class Block:
                 is_only_ours = _cancellations(task, withdraw_one=True) <= self._cancelled_after
                 if is_only_ours and isinstance(error, asyncio.CancelledError):
                     error = None
-            with self._releasing(error) as shield:
+            with self._releasing(error):
                 # A coroutine that is being closed may not await.
                 if not isinstance(error, GeneratorExit):
-                    await await_call(partial(self.held.complete, error is None), shield)
+                    await await_call(partial(self.held.complete, error is None))
 
     def _close(self, error: BaseException | None) -> bool:
         """Returns whether this process has to release the lease."""
@@ -107,21 +107,13 @@ class Block:
         return was_open and not self.held.is_inherited()
 
     @contextmanager
-    def _releasing(self, error: BaseException | None) -> Iterator[bool]:
-        """Yields whether the release records a job. That must outlive an interruption, or the job repeats."""
-        records = self._is_job and error is None
+    def _releasing(self, error: BaseException | None) -> Iterator[None]:
         try:
-            yield records
+            yield
         except Lost:
             self.was_lost = True
             # A loss replaces the body's error, unless that is a loss too, or Ctrl-C or a cancellation.
             if error is None or (isinstance(error, Exception) and not isinstance(error, Lost)):
                 raise
-        except BaseException as raised:
-            if records and not isinstance(raised, Error):
-                # The interpreter waits for this thread, and so for the record, before it exits.
-                with suppress(RuntimeError):
-                    threading.Thread(target=self.lease.wait_lost, daemon=False).start()
-            raise
         finally:
             self.held.abandon()

@@ -28,10 +28,10 @@ class Request:
         self.options = _native.Options(name, options, is_election)
 
     def enter(self, job: _native.Job | None = None) -> Block:
-        return Block(self.name, wait(self._acquire(job)), job is not None)
+        return Block(self.name, wait(self._acquire(job)))
 
     async def aenter(self, job: _native.Job | None = None) -> Block:
-        block = Block(self.name, await await_call(self._acquire(job)), job is not None)
+        block = Block(self.name, await await_call(self._acquire(job)))
         block.cancel_on_loss()
         return block
 

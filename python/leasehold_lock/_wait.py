@@ -19,6 +19,7 @@ _IDLE_BELLS_MAX = 16
 
 _logger = logging.getLogger("leasehold_lock")
 _idle_bells: list[_native.Bell] = []
+_awaited: set[int] = set()
 
 
 def forward_warnings() -> None:
@@ -36,22 +37,26 @@ def _borrow_bell() -> _native.Bell:
     return bell
 
 
-def wait(start: Callable[[_native.Bell], _native.Call[T]], shield: bool = False) -> T:
-    """Blocks this thread or greenlet until the call ends. Without `shield`, an exception cancels it."""
+def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
+    """Blocks this thread or greenlet until the call ends. An exception, such as Ctrl-C, cancels it."""
     bell = _borrow_bell()
     # Looked up each time, because gevent may patch it after the import.
     poller = select.poll()
     poller.register(bell.fileno(), select.POLLIN)
     call = start(bell)
     try:
+        _awaited.add(call.id)
+        # A spin keeps the GIL, and would hold up the calls of other threads.
+        if len(_awaited) == 1:
+            call.spin()
         while True:
             poller.poll(_LOG_INTERVAL * 1000)
             forward_warnings()
             if call.id in bell.take():
                 return call.result()
     finally:
-        if not shield:
-            call.cancel()
+        call.cancel()
+        _awaited.discard(call.id)
         if len(_idle_bells) < _IDLE_BELLS_MAX:
             _idle_bells.append(bell)
 
@@ -61,28 +66,27 @@ class LoopBell:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.bell = _native.Bell()
-        self._callbacks: dict[int, Callable[[], object]] = {}
+        self.callbacks: dict[int, Callable[[], object]] = {}
         self._has_timer = False
         loop.add_reader(self.bell.fileno(), self.dispatch)
 
     def watch(self, call: _native.Call[object], callback: Callable[[], object]) -> None:
-        self._callbacks[call.id] = callback
+        self.callbacks[call.id] = callback
         if not self._has_timer:
             self._tick()
 
-    def cancel(self, call: _native.Call[object], shield: bool = False) -> None:
-        self._callbacks.pop(call.id, None)
-        if not shield:
-            call.cancel()
+    def cancel(self, call: _native.Call[object]) -> None:
+        self.callbacks.pop(call.id, None)
+        call.cancel()
 
     def dispatch(self) -> None:
         for call_id in self.bell.take():
-            if callback := self._callbacks.pop(call_id, None):
+            if callback := self.callbacks.pop(call_id, None):
                 callback()
         forward_warnings()
 
     def _tick(self) -> None:
-        self._has_timer = bool(self._callbacks)
+        self._has_timer = bool(self.callbacks)
         if self._has_timer:
             asyncio.get_running_loop().call_later(_LOG_INTERVAL, self._tick)
         forward_warnings()
@@ -99,16 +103,19 @@ def loop_bell() -> LoopBell:
     return found
 
 
-async def await_call(start: Callable[[_native.Bell], _native.Call[T]], shield: bool = False) -> T:
-    """Suspends this task until the call ends. Without `shield`, cancelling the task cancels the call."""
+async def await_call(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
+    """Suspends this task until the call ends. Cancelling the task cancels the call."""
     bell = loop_bell()
     ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     call = start(bell.bell)
     try:
         bell.watch(call, lambda: None if ended.done() else ended.set_result(None))
-        # The call may have ended during its spin. Other tasks still get a turn.
-        bell.dispatch()
-        await (asyncio.sleep(0) if ended.done() else ended)
+        # Other tasks get a turn, and start their calls. Only a lone call spins.
+        await asyncio.sleep(0)
+        if len(bell.callbacks) == 1 and not ended.done():
+            call.spin()
+            bell.dispatch()
+        await ended
         return call.result()
     finally:
-        bell.cancel(call, shield)
+        bell.cancel(call)

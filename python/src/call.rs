@@ -4,16 +4,17 @@ use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
+use futures_util::future::{Either, select};
 use leasehold::BackendContext;
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use tokio::sync::oneshot;
-use tokio::task::AbortHandle;
 
 use crate::failure::{Failure, Fallible};
 use crate::process::{Own, locked};
@@ -74,17 +75,12 @@ impl Bell {
     }
 }
 
-/// A future on the I/O thread.
+/// A future on the I/O thread, which is dropped with the receiver of its outcome.
 #[pyclass(frozen, module = "leasehold_lock._native")]
 pub(crate) struct Call {
     #[pyo3(get)]
     id: u64,
-    running: Own<Running>,
-}
-
-struct Running {
-    task: AbortHandle,
-    outcome: Mutex<Option<oneshot::Receiver<Outcome>>>,
+    outcome: Own<Mutex<Option<oneshot::Receiver<Outcome>>>>,
 }
 
 pub(crate) async fn unwound<T>(future: impl Future<Output = Fallible<T>> + Send) -> Fallible<T> {
@@ -103,50 +99,44 @@ impl Call {
     {
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let (id, sockets) = (NEXT.fetch_add(1, Ordering::Relaxed), Arc::clone(bell.0.get()?));
-        let (sender, receiver) = oneshot::channel::<Outcome>();
+        let (mut sender, receiver) = oneshot::channel::<Outcome>();
         // Boxed, because spawning copies a future several times and an acquire is large.
-        let future = unwound(Box::pin(future));
-        let task = context.io().spawn(async move {
-            let result = future.await;
+        let future = Box::pin(unwound(future));
+        context.io().spawn(async move {
+            let Either::Right((result, _)) = select(pin!(sender.closed()), future).await else { return };
             if sender.send(Box::new(move |py| result?.into_py_any(py))).is_ok() {
                 sockets.ring(id);
             }
         });
-        let running = Running { task: task.abort_handle(), outcome: Mutex::new(Some(receiver)) };
-        Ok(Call { id, running: Own::new(running) })
-    }
-
-    /// Gives a near store a moment to respond, because waking a sleeping thread takes about as long. After a few misses
-    /// in a row, calls rarely spin, so a distant store or a busy machine costs almost nothing.
-    pub(crate) fn spin(self) -> Self {
-        static SINCE_HIT: AtomicU64 = AtomicU64::new(0);
-        let (misses, began) = (SINCE_HIT.fetch_add(1, Ordering::Relaxed), Instant::now());
-        while (misses < 4 || misses.is_multiple_of(32)) && began.elapsed() < SPIN {
-            if self.running.get().is_ok_and(|running| running.task.is_finished()) {
-                SINCE_HIT.store(0, Ordering::Relaxed);
-                break;
-            }
-            std::thread::yield_now();
-        }
-        self
+        Ok(Call { id, outcome: Own::new(Mutex::new(Some(receiver))) })
     }
 }
 
 #[pymethods]
 impl Call {
+    /// Gives a near store a moment to respond, because waking a sleeping thread takes about as long. After a few misses
+    /// in a row, calls rarely spin, so a distant store or a busy machine costs almost nothing.
+    fn spin(&self) -> Fallible<()> {
+        static SINCE_HIT: AtomicU64 = AtomicU64::new(0);
+        let (misses, began) = (SINCE_HIT.fetch_add(1, Ordering::Relaxed), Instant::now());
+        while (misses < 4 || misses.is_multiple_of(32)) && began.elapsed() < SPIN {
+            if locked(self.outcome.get()?).as_ref().is_none_or(|outcome| !outcome.is_empty()) {
+                SINCE_HIT.store(0, Ordering::Relaxed);
+                break;
+            }
+            std::thread::yield_now();
+        }
+        Ok(())
+    }
+
     /// Returns or raises the result, once the bell has reported this call.
     fn result(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let receiver = locked(&self.running.get()?.outcome).take();
-        let outcome = receiver.and_then(|mut receiver| receiver.try_recv().ok());
+        let outcome = locked(self.outcome.get()?).take().and_then(|mut receiver| receiver.try_recv().ok());
         outcome.ok_or_else(|| Failure::Other("the call has no result".into()))?(py)
     }
 
     /// Drops the future or its result, which releases a lease in the background.
     fn cancel(&self) {
-        if let Ok(running) = self.running.get()
-            && let Some(_unread) = locked(&running.outcome).take()
-        {
-            running.task.abort();
-        }
+        drop(self.outcome.get().map(|outcome| locked(outcome).take()));
     }
 }

@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use leasehold::{BackendContext, FencedStore, LeaseClient, Registry, StoreUrl, Watchdog};
 use pyo3::prelude::*;
+use tokio::sync::watch;
 
 use crate::call::{Bell, Call, unwound};
 use crate::failure::{Failure, Fallible, failure};
@@ -25,6 +26,8 @@ type Connecting = Shared<BoxFuture<'static, Fallible<LeaseClient>>>;
 pub(crate) struct Client {
     url: StoreUrl,
     connection: Own<Mutex<Option<(BackendContext, Connecting)>>>,
+    /// Each release under way has a receiver.
+    releases: Own<watch::Sender<()>>,
 }
 
 impl Client {
@@ -55,7 +58,7 @@ impl Client {
     fn new(url: &Bound<'_, PyAny>) -> Fallible<Self> {
         let url = Registry::default().parse(&options::text(url, "a store's URL")?);
         let url = url.map_err(|error| Failure::Config(error.to_string()))?;
-        Ok(Client { url, connection: Own::new(Mutex::default()) })
+        Ok(Client { url, connection: Own::new(Mutex::default()), releases: Own::new(watch::Sender::new(())) })
     }
 
     fn is_inherited(&self) -> bool {
@@ -80,7 +83,7 @@ impl Client {
         enclosing: Vec<PyRef<'_, Lease>>,
         bell: &Bell,
     ) -> Fallible<Call> {
-        let (context, connecting) = self.connection()?;
+        let ((context, connecting), releases) = (self.connection()?, self.releases.get()?.clone());
         let (options, job, own) = (options.clone(), job.cloned(), context.clone());
         let enclosing = enclosing.iter().filter_map(|lease| lease.slot()).collect();
         let acquire = async move {
@@ -91,9 +94,9 @@ impl Client {
                 None if options.is_election => options.election(&client).campaign().await?,
                 None => options.lock(&client).acquire().await?,
             };
-            Ok(Lease::new(Granted { lease, job, client }, &options, own))
+            Ok(Lease::new(Granted { lease, job, client, releases }, &options, own))
         };
-        Call::start(&context, bell, lease::under(enclosing, Box::pin(acquire))).map(Call::spin)
+        Call::start(&context, bell, lease::under(enclosing, Box::pin(acquire)))
     }
 
     /// Results in the leader's label and token, or `None`.
@@ -119,7 +122,9 @@ impl Client {
         let mut connection = locked(self.connection.get()?);
         let used = if and_close { connection.take() } else { connection.clone() };
         let (context, connecting) = used.ok_or_else(|| Failure::Other("it is already closed".into()))?;
+        let (releases, own) = (self.releases.get()?.clone(), context.clone());
         Call::start(&context, bell, async move {
+            own.timeout(LeaseClient::OPERATION_TIMEOUT, releases.closed()).await;
             if and_close && let Ok(client) = connecting.clone().await {
                 client.shutdown(CLEANUP_LIMIT).await;
             } else if let Some(Ok(client)) = connecting.peek() {

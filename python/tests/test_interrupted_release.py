@@ -26,21 +26,33 @@ INTERRUPTED_JOBS = {
         with suppress(asyncio.CancelledError):
             asyncio.run(job())
     """,
+    "closed loop": """
+        @once
+        async def job(lease):
+            loop.stop()
+
+        loop = asyncio.new_event_loop()
+        task = loop.create_task(job())
+        loop.run_forever()
+        loop.close()
+    """,
 }
 
 
+@pytest.mark.parametrize("end", ["pass", "client.close()"])
 @pytest.mark.parametrize("how", INTERRUPTED_JOBS)
-def test_finished_job_is_recorded_despite_interruption_and_exit(connect, redis_url, name, how):
+def test_finished_job_is_recorded_despite_interruption_and_exit(connect, redis_url, name, how, end):
     start = """
         import asyncio, signal, sys
         from contextlib import suppress
         import leasehold_lock as lh
 
-        once = lh.Client(sys.argv[1]).once_for(sys.argv[2], key=lambda: "key")
+        client = lh.Client(sys.argv[1])
+        once = client.once_for(sys.argv[2], key=lambda: "key")
     """
     client = connect(redis_url)
     with Proxy(redis_url, latency=0.1) as proxy:
-        run(start + INTERRUPTED_JOBS[how], proxy.url, name)
+        run(f"{start}{INTERRUPTED_JOBS[how]}    {end}", proxy.url, name)
         until(lambda: is_free(client, name))
     assert client.once_for(name, key=lambda: "key")(lambda _lease: "ran again")() is lh.SKIPPED
 
