@@ -69,9 +69,15 @@ pub(crate) async fn waiters_are_served_past_a_cancelled_one(bench: Bench) -> Res
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let mut waiters = Waiters::default();
-    waiters.add(&bench, &b, &name).await?;
-    waiters.add(&bench, &c, &name).await?;
-    waiters.add(&bench, &a, &name).await?;
+    for (ahead, node) in (0..).zip([&b, &c, &a]) {
+        waiters.add(&bench, node, &name).await?;
+        // A waiter polls outside the queue while other cases crowd the server, and arrives only when it joins.
+        let has_joined = async || {
+            let waiting = a.store_inspect(&name).await?.waiting;
+            Ok((a.profile().order != Order::Fifo || waiting.is_none_or(|all| all > ahead)).then_some(()))
+        };
+        bench.until("the waiter has joined the queue", SOON * 2, has_joined).await?;
+    }
     waiters.tasks[1].abort();
     let two =
         async || Ok(a.store_inspect(&name).await?.waiting.is_none_or(|waiting| waiting == 2).then_some(()));
