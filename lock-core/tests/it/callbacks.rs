@@ -218,6 +218,9 @@ fn answered_after_a_pause(gone: Option<LostCause>) {
     let asked = world.next_renewal();
     let answers = world.runtime.block_on(asked.applied());
     let answers = gone.map_or(answers, |cause| vec![Ok(RenewAnswer::Lost(cause))]);
+    // The I/O thread must have finished its first poll, or it sees the timeout and drops the renewal unanswered.
+    world.runtime.block_on(world.watchdog.context().io().spawn(async {})).expect("no panic");
+    manual.settle();
     late.hold(true);
     manual.advance(TTL);
     let (waker, told) = world.calls_back(Some(&lease));
