@@ -86,6 +86,8 @@ fn examples(subcommands: &[&str]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
 
     #[test]
@@ -104,5 +106,54 @@ mod tests {
             let words = ["leasehold"].into_iter().chain(line.split(' ')).map(Into::into).collect();
             crate::parse(words).expect(line);
         }
+    }
+
+    /// The flags that the first column of the tables lists, under the heading that names `path`.
+    fn documented_flags<'a>(page: &'a str, path: &str) -> Option<BTreeSet<&'a str>> {
+        let name = format!("`{path}`");
+        let is_named = |section: &&str| section.lines().next().is_some_and(|title| title.contains(&name));
+        let section = page.split("\n## ").skip(1).find(is_named)?;
+        let cells = section.lines().filter_map(|line| line.strip_prefix("| ")?.split(" | ").next());
+        Some(cells.flat_map(|cell| cell.split(['`', ' '])).filter(|word| word.starts_with('-')).collect())
+    }
+
+    /// Where `page` differs from the flags of `command`, which is called `path`, and of its subcommands.
+    fn differences(page: &str, path: &str, command: &Command) -> Vec<String> {
+        let mut spellings = Vec::new();
+        for arg in command.get_arguments() {
+            let longs = arg.get_long_and_visible_aliases().unwrap_or_default();
+            let shorts = arg.get_short_and_visible_aliases().unwrap_or_default();
+            spellings.extend(longs.iter().map(|long| format!("--{long}")));
+            spellings.extend(shorts.iter().map(|short| format!("-{short}")));
+        }
+        let flags: BTreeSet<&str> = spellings.iter().map(String::as_str).collect();
+        let mut found = Vec::new();
+        match documented_flags(page, path) {
+            Some(listed) => {
+                found.extend(flags.difference(&listed).map(|flag| format!("{path}: {flag} is not listed")));
+                found.extend(listed.difference(&flags).map(|flag| format!("{path}: {flag} does not exist")));
+            }
+            None if flags.is_empty() && command.has_subcommands() => {}
+            None => found.push(format!("{path}: no heading names it")),
+        }
+        for subcommand in command.get_subcommands() {
+            let path = format!("{path} {}", subcommand.get_name());
+            found.extend(differences(page, path.trim_start_matches("leasehold "), subcommand));
+        }
+        found
+    }
+
+    #[test]
+    fn the_reference_has_exactly_the_flags_of_every_command() {
+        let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/flags.md"));
+        let page = page.expect("docs/flags.md");
+        let faults = |page: &str| differences(page, "leasehold", &crate::command());
+        assert_eq!(faults(&page), Vec::<String>::new(), "update docs/flags.md");
+
+        assert_eq!(
+            faults(&page.replace("| `--above ", "| `--below ")),
+            ["epoch raise: --above is not listed", "epoch raise: --below does not exist"]
+        );
+        assert_eq!(faults(&page.replace("## `gc`", "## gc")), ["gc: no heading names it"]);
     }
 }
