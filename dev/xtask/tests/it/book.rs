@@ -229,3 +229,24 @@ fn a_guarantee_without_a_verdict_or_a_test_is_found() {
     assert_eq!(count("| a | safe |", "| a | `expiry/no_such_case` |"), 1);
     assert_eq!(count("| a | safe |", "| a | obvious |"), 1);
 }
+
+/// A task page is read from top to bottom by somebody who wants to get on. Other pages are for look-up.
+const TASK_WORDS_MAX: usize = 900;
+
+#[test]
+fn task_pages_are_short() {
+    let contents = support::read("docs/SUMMARY.md");
+    let tasks = contents.split("\n# ").find(|part| part.starts_with("Tasks\n")).expect("the tasks");
+    // The pages that are indented below a task are its reference.
+    let pages: Vec<String> = tasks.lines().filter(|line| line.starts_with("- ")).flat_map(links).collect();
+    assert!(pages.len() >= 5, "they were found");
+    for page in pages {
+        let text = prose(&support::read(format!("docs/{page}")));
+        let words = text.split_whitespace().filter(|word| word.contains(char::is_alphabetic)).count();
+        println!("{page}: {words} words");
+        assert!(
+            words <= TASK_WORDS_MAX,
+            "{page} has {words} words outside its code: move rare cases to a reference page, and keep whole sentences"
+        );
+    }
+}
