@@ -48,6 +48,7 @@ impl EtcdBackend {
             .with_keep_for(Declared::Yes);
         profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;
+        profile.restarts_ttls = true;
         profile.token = TokenSource::Native;
         profile.ttl_change = TtlChange::Move;
         profile

@@ -38,6 +38,7 @@ impl ZkBackend {
             .with_durability(Durability::Replicated)
             .with_keep_for(Declared::Yes);
         profile.expiry = Expiry::Session;
+        profile.restarts_ttls = true;
         profile = profile.with_strict_queue();
         profile.queue = Declared::Yes;
         profile.shared = Declared::Yes;

@@ -54,8 +54,8 @@ mod prove {
     /// find them.
     const ELSEWHERE: &[&str] = &["Sqlite", "Redis", "Etcd", "Postgres", "Zk"];
 
-    /// Defects that show where messages overtake each other: `dev/sim/tests/defects.rs` shows that a search finds them.
-    const SIMULATED: &[Mutant] = &[Mutant::CleanUpEndsNewerGrant];
+    /// Defects that show only in a race between clients: `dev/sim/tests/defects.rs` shows that a search finds them.
+    const SIMULATED: &[Mutant] = &[Mutant::CleanUpEndsNewerGrant, Mutant::NoGraceAfterOutage];
 
     /// Defects of a stranger's backend, which `tests/defects.rs` plants.
     const STRANGER: &str = "Stranger";

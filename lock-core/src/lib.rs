@@ -105,6 +105,8 @@ pub use kit::fence::FencePost;
 #[doc(hidden)]
 pub use kit::kinds::{RecordKind, Removal};
 pub use recipes::holders::{Holder, Holders};
+#[doc(hidden)]
+pub use recipes::lock::FormerHolder;
 #[cfg(feature = "calendar")]
 pub use recipes::lock::Zone;
 pub use recipes::lock::{
@@ -133,5 +135,8 @@ pub use types::holder::{HolderInfo, HolderInfoError};
 pub use types::name::{LeaseName, NameError};
 #[doc(hidden)]
 pub use types::owner::unique_u64;
+#[doc(hidden)]
+pub use types::pending::Ticket as WriteTicket;
+pub use types::pending::{PendingWrite, WriteKind};
 pub use types::token::{Token, TokenError};
 pub use types::{deadline, invariants};

@@ -105,6 +105,10 @@ mutants! {
     FailedRunCounts,
     /// A periodic job does not check the record again after waiting for the lock.
     PeriodNotRechecked,
+    /// The record of finished work is given up at the first error.
+    RecordNotRetried,
+    /// A waiter starts a periodic job as soon as the store is back, before the former holder can record it.
+    NoGraceAfterOutage,
     /// A host with a slow clock runs a period although a later one is done.
     SlowClockRepeatsPeriod,
     /// A name remembers only its latest keys.

@@ -29,7 +29,7 @@ mod records;
 // The scenario `standby`, on that store.
 mod standby;
 
-// The scenario `waiting`.
+// The scenarios `waiting` and `failover`.
 mod waiting;
 
 pub use counts::Counts;

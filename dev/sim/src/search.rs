@@ -20,12 +20,20 @@ pub enum Scenario {
     WaitingRecords,
     /// Standbys wait on the store of `Records`, which misdates or loses their leader's record.
     Standby,
+    /// A periodic job ends during an outage, with default timeouts, while others wait for it.
+    Failover,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Scenario; 5] =
-        [Scenario::Leases, Scenario::Waiting, Scenario::Records, Scenario::WaitingRecords, Scenario::Standby];
+    pub const ALL: [Scenario; 6] = [
+        Scenario::Leases,
+        Scenario::Waiting,
+        Scenario::Records,
+        Scenario::WaitingRecords,
+        Scenario::Standby,
+        Scenario::Failover,
+    ];
 
     /// Its name on the command line.
     pub fn name(self) -> &'static str {
@@ -35,6 +43,7 @@ impl Scenario {
             Scenario::Records => "records",
             Scenario::WaitingRecords => "waiting-records",
             Scenario::Standby => "standby",
+            Scenario::Failover => "failover",
         }
     }
 
@@ -49,6 +58,7 @@ impl Scenario {
             Scenario::Waiting => waiting::simulate_behind(seed, None, |backend| backend),
             Scenario::WaitingRecords => waiting::simulate_on_records(seed, None),
             Scenario::Standby => standby::simulate(seed),
+            Scenario::Failover => waiting::failover::simulate(seed),
         }
     }
 
@@ -60,6 +70,7 @@ impl Scenario {
             Scenario::Records => &[records::REQUIRED],
             Scenario::WaitingRecords => &[waiting::REQUIRED, waiting::REQUIRED_OF_RECORDS],
             Scenario::Standby => &[standby::REQUIRED],
+            Scenario::Failover => &[waiting::failover::REQUIRED],
         };
         required.concat().into_iter().filter(|event| counts.of(event) == 0).collect()
     }

@@ -67,9 +67,14 @@ mod prove {
         Mutant::LineIsSkipped,
         Mutant::LeaderDoesNotReturn,
     ];
+    /// Defects that repeat work that finished during an outage.
+    const OF_FAILOVER: &[Mutant] = &[Mutant::RecordNotRetried, Mutant::NoGraceAfterOutage];
     /// Each with more seeds than its slowest defect needs.
-    const SEARCHES: [(Scenario, &[Mutant], u64); 2] =
-        [(Scenario::Leases, OF_LEASES, 2_000), (Scenario::Waiting, OF_WAITING, 10_000)];
+    const SEARCHES: [(Scenario, &[Mutant], u64); 3] = [
+        (Scenario::Leases, OF_LEASES, 2_000),
+        (Scenario::Waiting, OF_WAITING, 10_000),
+        (Scenario::Failover, OF_FAILOVER, 200),
+    ];
 
     /// The defects of `waiting` that the modes of most seeds would not reach.
     fn modes(defect: Mutant) -> Option<Modes> {

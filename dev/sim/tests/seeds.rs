@@ -152,3 +152,10 @@ fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
     let counts = passes(Scenario::Standby, 0..40);
     assert_eq!(Scenario::Standby.missing(&counts), [""; 0]);
 }
+
+#[test]
+fn a_job_that_ends_during_a_failover_is_recorded_once_and_its_name_is_soon_in_use() {
+    repeats(Scenario::Failover, 0..3);
+    let counts = passes(Scenario::Failover, 0..100);
+    assert_eq!(Scenario::Failover.missing(&counts), [""; 0]);
+}

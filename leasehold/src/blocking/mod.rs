@@ -24,8 +24,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireError, BackendContext, BackendError, Contention, Inspection, LeaseName, LeaseOver, Released,
-    RenewError, Settings, StepError, Token, Wait, Watchdog,
+    AcquireError, BackendContext, BackendError, Contention, Inspection, LeaseName, LeaseOver, PendingWrite,
+    Released, RenewError, Settings, StepError, Token, Wait, Watchdog,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -162,8 +162,19 @@ impl LeaseClient {
         self.io.block_on(self.client.inspect_str(name))
     }
 
-    /// Rejects new acquires, waits at most `limit` for pending cleanups, and closes the store. Returns the
-    /// number of unfinished cleanups. Call this if the program drops a lease just before it exits; otherwise
+    /// The writes that the store has not acknowledged yet, oldest first.
+    pub fn pending_writes(&self) -> Vec<PendingWrite> {
+        self.client.pending_writes()
+    }
+
+    /// Waits for the pending writes that are worth delaying an exit, and returns those that remain. See
+    /// [the async method](crate::LeaseClient::flush).
+    pub fn flush(&self, limit: Duration) -> Vec<PendingWrite> {
+        self.io.block_on(self.client.flush(limit))
+    }
+
+    /// Rejects new acquires, waits at most `limit` for the pending writes, and closes the store. Returns the
+    /// number of unfinished ones. Call this if the program drops a lease just before it exits; otherwise
     /// the name stays taken until its TTL expires.
     pub fn shutdown(&self, limit: Duration) -> usize {
         self.io.block_on(self.client.shutdown(limit))

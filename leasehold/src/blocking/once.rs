@@ -130,8 +130,11 @@ impl OncePer {
         let Some(lease) = io.block_on(job.acquire())? else { return Ok(Ok(None)) };
         let lease = self.client.guard(lease);
         let output = lease.in_scope(|| work(&lease, period));
-        let recorded = if output.is_ok() { io.block_on(job.finish(&lease)) } else { Ok(()) };
-        lease.complete()?;
-        recorded.map(|()| output.map(Some))
+        if output.is_ok() {
+            io.block_on(job.complete(lease.lease))?;
+        } else {
+            lease.complete()?;
+        }
+        Ok(output.map(Some))
     }
 }

@@ -186,7 +186,7 @@ impl History {
     }
 
     /// The history in the table of the client's store, which is created if it is missing; none if the store has no
-    /// such table. A task on the current Tokio runtime writes it: call [`flush`](Self::flush) before the client shuts down.
+    /// such table. A task on the current Tokio runtime writes it. Its records are [pending writes](LeaseClient::flush) of the client.
     ///
     /// # Errors
     /// As [`AuditLog::create`](crate::AuditLog::create).
@@ -195,7 +195,7 @@ impl History {
     /// Dropped, the table may have been created.
     pub async fn in_store(client: &LeaseClient) -> Result<Option<Self>, BackendError> {
         let missed = Missed::default();
-        let table = Table::open(Arc::clone(client.backend()), missed.clone()).await?;
+        let table = Table::open(client, missed.clone()).await?;
         Ok(table.map(|table| History { sink: Sink::Table(table), missed }))
     }
 

@@ -226,6 +226,9 @@ pub struct Facets<'a> {
     pub grants_permits: bool,
     /// For a migration, the store that clients currently rely on. For inspection only.
     pub serving: Option<&'a dyn LeaseBackend>,
+    /// The list of a backend that has pending writes of its own. Its clients put theirs on it too.
+    #[doc(hidden)]
+    pub pending: Option<&'a std::sync::Arc<crate::types::pending::PendingWrites>>,
 }
 
 /// Administrative operations. None of them changes a grant without comparing it first.

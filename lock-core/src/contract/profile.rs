@@ -103,6 +103,9 @@ pub struct Profile {
     /// How long after its TTL a grant may still be shown as held, because clients judge its expiry by a clock that is coarse
     /// or skewed. Zero if the store expires grants itself.
     pub expiry_lag: Duration,
+    /// Whether the store gives each grant a whole TTL again after a restart or an election. A release is then worth sending
+    /// even after the grant should have expired.
+    pub restarts_ttls: bool,
     /// Where tokens come from.
     pub token: TokenSource,
     /// The order in which waiters are served.
@@ -157,6 +160,7 @@ impl Profile {
             ttl_change: TtlChange::InPlace,
             expiry: Expiry::Ttl,
             expiry_lag: Duration::ZERO,
+            restarts_ttls: false,
             token: TokenSource::Value,
             order: Order::Unordered,
             has_unqueued_waiters: true,

@@ -187,6 +187,16 @@ impl LeaseCell {
         lock(&self.cold).ended_at.min(now) + self.plan.lock_delay
     }
 
+    /// When the store's grant of a lease that is over expires, unless a renewal without a response has extended it.
+    pub(crate) fn expires_in_store(&self, now: BootTime) -> BootTime {
+        let (deadline, store_ttl) = (lock(&self.cold).ended_at, self.store_ttl());
+        if deadline >= self.hard_end() {
+            // A limit has shortened the deadline, but not the grant.
+            return now.min(deadline) + store_ttl;
+        }
+        deadline + self.plan.lock_delay + deadline::drift(store_ttl) + self.margin
+    }
+
     /// Keeps the client's other waiters back until the lease ends.
     pub(crate) fn keep_place(&self, place: Place) {
         let mut cold = lock(&self.cold);

@@ -8,7 +8,9 @@ use tracing::{Level, Span, debug, event_enabled, info, span, trace, warn};
 use crate::engine::cell::LeaseCell;
 use crate::kit::events::ms;
 use crate::metrics::Meters;
-use crate::{BackendError, Contention, LeaseName, LeaseOver, LeaseState, OwnerId, Released, Token};
+use crate::{
+    BackendError, Contention, LeaseName, LeaseOver, LeaseState, OwnerId, PendingWrite, Released, Token,
+};
 
 const CLIENT: &str = "leasehold::client";
 const WATCHDOG: &str = "leasehold::watchdog";
@@ -79,6 +81,26 @@ pub(crate) fn released(cell: &LeaseCell, result: &Result<Released, BackendError>
             warn!(target: CLIENT, lease, token, owner = owner(), backend, %error, "release goes on");
         }
     }
+}
+
+pub(crate) fn awaited(backend: &'static str, write: &PendingWrite) {
+    pending(backend, write, "waiting for a write");
+}
+
+pub(crate) fn unfinished(backend: &'static str, write: &PendingWrite) {
+    pending(backend, write, "write not finished");
+}
+
+fn pending(backend: &'static str, write: &PendingWrite, message: &str) {
+    warn!(
+        target: CLIENT,
+        lease = write.name.as_str(),
+        backend,
+        write = write.kind.word(),
+        waited_ms = ms(write.waited),
+        error = write.error.as_ref().map(display),
+        "{message}"
+    );
 }
 
 /// A periodic job may have been meant for another period.

@@ -3,11 +3,13 @@
 use std::fmt;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::engine::cell::{Due, LeaseCell};
 use crate::engine::events;
+use crate::engine::pending::RELEASE_WAIT_MAX;
 use crate::engine::watchdog::step::{Event, Key};
 use crate::engine::watchdog::{IoTask, ReleaseTask};
 use crate::kit::request_timeout::RequestTimeout;
@@ -339,11 +341,23 @@ impl Lease {
         let Some(mut task) = self.finish(now, true) else { return Ok(Released::AlreadyReleased) };
         let _place = task.place.take();
         let mut request = ReleaseRequest::new(task.claim.clone(), now);
-        request.keep_for = task.keep_until.since(request.sent_at);
-        let backend = std::sync::Arc::clone(&task.backend);
+        let (backend, keep_until) = (std::sync::Arc::clone(&task.backend), task.keep_until);
+        let records = task.ticket.records_ahead();
         let mut background = InBackground { client: &self.client, task: Some(task) };
-        let call = backend.release(&request);
-        let result = self.client.bounded_from(now, "release", Effect::Unknown, call).await;
+        let mut followed = Ok(());
+        if let Some(records) = records {
+            // why: nothing is sent before the record of the work, or the next holder would repeat it.
+            followed = self.client.bounded("release", Effect::None, records.passed().map(Ok)).boxed().await;
+            request.sent_at = self.client.now();
+        }
+        request.keep_for = keep_until.since(request.sent_at);
+        let result = match followed {
+            Ok(()) => {
+                let call = backend.release(&request);
+                self.client.bounded_from(request.sent_at, "release", Effect::Unknown, call).await
+            }
+            Err(error) => Err(error),
+        };
         if let Some(meters) = self.client.0.lanes.meters {
             let outcome = match &result {
                 Ok(_) => "ok",
@@ -353,12 +367,24 @@ impl Lease {
             meters.requested("release", outcome, self.client.now().since(now));
             meters.released(result.as_ref().map_or("failed", events::word));
         }
-        if result.is_ok() {
-            background.task = background.task.take().filter(|task| task.again_at.is_some());
-        }
         let result = result.map_err(|e| e.with_name(&self.cell.name));
+        // While the release is still listed, so that a flush finds the history's record of it.
         events::released(&self.cell, &result);
+        match &result {
+            Ok(_) => background.acknowledged(),
+            Err(error) => background.task.iter().for_each(|task| task.ticket.set_error(Some(error))),
+        }
         result
+    }
+
+    /// For work that has just ended under a valid lease: asks the store whether it has taken the lease away, which shows only
+    /// at a renewal. A store that does not respond counts as no. Public for the CLI.
+    #[doc(hidden)]
+    pub async fn unnoticed_loss(&self) -> Option<LeaseOver> {
+        match self.renew().await {
+            Err(RenewError::Over(over)) if !over.state.has_run_out() => Some(over),
+            _ => None,
+        }
     }
 
     /// Releases a lease under which no work ran, so `min_hold` does not apply. A failed release continues in the background.
@@ -411,10 +437,23 @@ impl Lease {
             }
             keep_until = keep_until.max(delayed);
         }
-        let mut task = self.client.release_task(self.cell.claim(), self.cell.store_ttl(), keep_until, now);
+        let helps_until = (!self.cell.name.is_reserved()).then(|| self.release_helps_until(now));
+        let mut task = self.client.release_task(self.cell.claim(), self.cell.store_ttl(), helps_until, now);
+        task.keep_until = keep_until;
         task.again_at = self.late_until.filter(|late_until| now < *late_until);
         task.place = place;
         Some(task)
+    }
+
+    /// Until when the release of this lease, which is over, is worth delaying an exit.
+    fn release_helps_until(&self, now: BootTime) -> BootTime {
+        let profile = self.client.profile();
+        let until = match profile.restarts_ttls {
+            // It saves one TTL at most, which is not worth a much longer wait.
+            true => now + self.cell.store_ttl().saturating_mul(2),
+            false => self.cell.expires_in_store(now) + profile.expiry_lag,
+        };
+        until.min(now + RELEASE_WAIT_MAX)
     }
 
     /// Whether a release can keep the name taken. A reader's cannot, because other readers may remain.
@@ -489,6 +528,14 @@ struct InBackground<'a> {
     task: Option<ReleaseTask>,
 }
 
+impl InBackground<'_> {
+    /// The store has the release. It is repeated only if an earlier attempt of its owner may still arrive.
+    fn acknowledged(&mut self) {
+        self.task = self.task.take().filter(|task| task.again_at.is_some());
+        self.task.iter().for_each(|task| task.ticket.becomes_cleanup());
+    }
+}
+
 impl Drop for InBackground<'_> {
     fn drop(&mut self) {
         if let Some(task) = self.task.take() {
@@ -505,8 +552,7 @@ pub(crate) struct Succession<'a> {
 
 impl Succession<'_> {
     pub(crate) fn confirm(mut self) {
-        // An earlier attempt of the old owner may still arrive.
-        self.release.task = self.release.task.take().filter(|task| task.again_at.is_some());
+        self.release.acknowledged();
         events::released(self.cell, &Ok(Released::Released));
     }
 }

@@ -8,6 +8,7 @@ pub(crate) mod lease;
 pub(crate) mod measured;
 pub mod metrics;
 pub(crate) mod modes;
+pub(crate) mod pending;
 pub(crate) mod scope;
 pub(crate) mod serialized;
 pub(crate) mod settings;

@@ -70,6 +70,17 @@ impl LeaseState {
         self.is_over() && *self != LeaseState::Ended(EndReason::Released)
     }
 
+    /// Whether the lease ended by the holder's own clock, so that it was valid until then. After any other loss, the store
+    /// may have dropped the grant earlier. Public for the CLI.
+    #[doc(hidden)]
+    pub fn has_run_out(&self) -> bool {
+        self.is_loss()
+            && matches!(
+                self,
+                LeaseState::Ended(_) | LeaseState::Lost(LostCause::Expired | LostCause::Paused { .. })
+            )
+    }
+
     /// A short, stable identifier for metrics and JSON.
     pub fn word(&self) -> &'static str {
         match self {

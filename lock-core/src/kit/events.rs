@@ -12,6 +12,8 @@
 //! | `leasehold::client` | WARN | `token regression` | `seen` |
 //! | `leasehold::client` | INFO | `released` | `outcome` |
 //! | `leasehold::client` | WARN | `release goes on` | `error`: retried in the background |
+//! | `leasehold::client` | WARN | `waiting for a write` | `write`, a [word](crate::WriteKind::word), `waited_ms` and the last `error`: a flush or a shutdown has waited for 3 s; no `token` or `owner` |
+//! | `leasehold::client` | WARN | `write not finished` | as above: a shutdown has given it up |
 //! | `leasehold::client` | WARN, or INFO if the leader resigned | `term ended` | `cause`, a word, and `detail`, a sentence; from `Election::run`, no `owner` |
 //! | `leasehold::client` | WARN | `option discarded` | `option`, which `Lock::settings` has reset, and `detail`; no `lease`, `token` or `owner` |
 //! | `leasehold::client` | WARN | `doubtful period` | `detail`: a [`PeriodWarning`](crate::PeriodWarning); no `token`, `owner` or `backend` |

@@ -4,6 +4,7 @@ pub(crate) mod absence;
 pub(crate) mod backoff;
 pub(crate) mod blocking;
 pub(crate) mod context;
+pub(crate) mod drain;
 pub mod events;
 pub(crate) mod fence;
 pub(crate) mod kinds;

@@ -12,7 +12,8 @@
 //!   So it has to be one that may be repeated, or effect and record are written in one transaction
 //!   ([`StepLog::entry`]).
 //! * A former holder goes on: what it records is refused ([`StepError::Stale`]).
-//! * Nobody knows whether a record was written: it is written again, under the same token.
+//! * Nobody knows whether a record was written: it is written again, under the same token. It is a
+//!   [pending write](crate::engine::pending), so it continues if the lease ends or its caller is cancelled.
 //! * A log is deleted half: the steps that are left carry the number of their run, and no later run knows it.
 
 use std::collections::HashSet;
@@ -22,11 +23,13 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::engine::pending::record::Writer;
+use crate::engine::pending::retry::Retry;
 use crate::kit::fence::FencedWrite;
 use crate::recipes::revoke::{OWN_KEYS, REQUEST};
 use crate::{
     BackendError, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, FencedStore, FencedValue, HolderInfo, Lease,
-    LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Stale, Token,
+    LeaseClient, LeaseName, LeaseOver, OwnerId, RunError, Settings, Stale, Token,
 };
 
 /// The key of the head of a log, and what it begins with.
@@ -39,9 +42,7 @@ const STEP: &str = "step/";
 const RUN_BYTES: usize = 32;
 /// Replaces the record of a finished job's step. No run has this number.
 const BLANK: [u8; RUN_BYTES] = [b'-'; RUN_BYTES];
-/// A store that does not answer is asked again for so long: a holder with the default ttl has lost its lease by then.
-const ASK_FOR: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(100);
+const OP: &str = "steps";
 
 /// The metadata that marks a shared grant: a group of readers, or one reader on ZooKeeper.
 const SHARED_MARKS: [&str; 2] = [HolderInfo::READERS_KEY, "leasehold.shared"];
@@ -111,7 +112,8 @@ pub enum StepError {
         /// What is wrong with it.
         why: String,
     },
-    /// The store refused, or did not respond for 30 s.
+    /// The store refused, or did not respond in time. A read is retried for 30 s, and a record for five minutes; both for one
+    /// TTL if that is longer.
     #[error(transparent)]
     Backend(#[from] BackendError),
 }
@@ -125,7 +127,10 @@ crate::debug_as_display!(StepError);
 pub struct StepLog {
     client: LeaseClient,
     name: LeaseName,
-    token: Token,
+    writer: Writer,
+    /// The lease's, or the default if that is longer or the lease is unknown.
+    ttl: Duration,
+    outage_limit: Option<Duration>,
     /// Tells its steps from those of earlier runs.
     run: String,
 }
@@ -152,14 +157,39 @@ impl StepLog {
         token: Token,
         job: &str,
     ) -> Result<Self, StepError> {
-        let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
-        log.refuse_unless_exclusive().await?;
-        if !log.look(job).await? {
-            log.run = OwnerId::random().to_hex();
-            let head = format!("{FORMAT}{VERSION}\n{}\n{job}", log.run);
-            log.write(FencedWrite::Put(HEAD, head.as_bytes())).await?;
+        StepLog::new(client, name, token, Settings::TTL).opened(job).await
+    }
+
+    fn new(client: &LeaseClient, name: &LeaseName, token: Token, ttl: Duration) -> Self {
+        let writer = Writer::new(client, token, Retry::new(ttl));
+        StepLog {
+            client: client.clone(),
+            name: name.clone(),
+            writer,
+            ttl,
+            outage_limit: None,
+            run: String::new(),
         }
-        Ok(log)
+    }
+
+    async fn opened(mut self, job: &str) -> Result<Self, StepError> {
+        self.refuse_unless_exclusive().await?;
+        if !self.look(job).await? {
+            self.run = OwnerId::random().to_hex();
+            let head = format!("{FORMAT}{VERSION}\n{}\n{job}", self.run);
+            self.write(FencedWrite::Put(HEAD, head.as_bytes())).await?;
+        }
+        let writer = Writer::new(&self.client, self.writer.token, Retry::new(self.ttl).through_denials());
+        Ok(StepLog { writer, ..self })
+    }
+
+    /// Runs `write` as a record of finished work.
+    async fn recording<F: Future<Output = Result<(), StepError>> + Send + 'static>(
+        &self,
+        write: impl FnOnce(StepLog) -> F + Send,
+    ) -> Result<(), StepError> {
+        let write = |writer| write(StepLog { writer, ..self.clone() });
+        self.client.record(&self.name, (self.writer.token, self.ttl), write).within(self.outage_limit).await?
     }
 
     /// Fails as [`StepLog::open`] would, but creates no log.
@@ -175,7 +205,7 @@ impl StepLog {
         token: Token,
         job: &str,
     ) -> Result<(), StepError> {
-        let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
+        let mut log = StepLog::new(client, name, token, Settings::TTL);
         log.refuse_unless_exclusive().await?;
         log.look(job).await.map(drop)
     }
@@ -187,21 +217,42 @@ impl StepLog {
     /// As [`StepLog::open`], except that the lease need not be exclusive.
     ///
     /// # Cancel safety
-    /// If the future is dropped, the log may have been deleted in whole or in part. Any remainder is ignored.
+    /// If the future is dropped, the deletion continues in the background. A log that is deleted in part is ignored.
     pub async fn delete(
         client: &LeaseClient,
         name: &LeaseName,
         token: Token,
         job: &str,
     ) -> Result<(), StepError> {
-        let mut log = StepLog { client: client.clone(), name: name.clone(), token, run: String::new() };
-        if log.look(job).await? { log.clear().await } else { Ok(()) }
+        let job = job.to_owned();
+        let delete =
+            |mut log: StepLog| async move { if log.look(&job).await? { log.clear().await } else { Ok(()) } };
+        StepLog::new(client, name, token, Settings::TTL).recording(delete).await
+    }
+
+    /// Writes the [entry](StepLog::entry) of a step that another process has finished. Public for the CLI.
+    ///
+    /// # Errors
+    /// As [`StepLog::record`].
+    #[doc(hidden)]
+    pub async fn record_entry(
+        client: &LeaseClient,
+        name: &LeaseName,
+        token: Token,
+        entry: (String, Vec<u8>),
+    ) -> Result<(), StepError> {
+        check(entry.0.strip_prefix(STEP).unwrap_or_default())?;
+        StepLog::new(client, name, token, Settings::TTL).put(entry).await
+    }
+
+    async fn put(&self, (key, value): (String, Vec<u8>)) -> Result<(), StepError> {
+        self.recording(|log| async move { log.write(FencedWrite::Put(&key, &value)).await }).await
     }
 
     /// Asks the store, because a caller may have only the name and the token.
     async fn refuse_unless_exclusive(&self) -> Result<(), StepError> {
         let seen = self.retrying(|_| self.client.inspect(&self.name)).await?;
-        let mut own = seen.holders.iter().filter(|holder| holder.token == self.token);
+        let mut own = seen.holders.iter().filter(|holder| holder.token == self.writer.token);
         let is_shared =
             own.any(|it| it.is_shared || it.info.meta().any(|(key, _)| SHARED_MARKS.contains(&key)));
         let permit = self.retrying(|_| self.client.as_permit(&self.name)).await?;
@@ -214,7 +265,7 @@ impl StepLog {
     async fn clear(&self) -> Result<(), StepError> {
         let keys = self.retrying(|store| store.list(&self.name, "")).await?;
         if !keys.iter().any(|key| is_users_key(key)) {
-            let request = self.read(REQUEST).await?.filter(|request| request.token == self.token);
+            let request = self.read(REQUEST).await?.filter(|request| request.token == self.writer.token);
             self.write(FencedWrite::Purge).await?;
             // The holder may not have read it yet.
             return match request {
@@ -289,10 +340,9 @@ impl StepLog {
     /// [`StepError::Stale`], [`StepError::TooLarge`], [`StepError::BadKey`], [`StepError::Backend`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, the step may have been recorded.
+    /// If the future is dropped, the record continues in the background.
     pub async fn record(&self, key: &str, result: &[u8]) -> Result<(), StepError> {
-        let (key, value) = self.entry(key, result)?;
-        self.write(FencedWrite::Put(&key, &value)).await
+        self.put(self.entry(key, result)?).await
     }
 
     /// The key and value that record this step in the fenced store, for a resource in the same database.
@@ -315,7 +365,7 @@ impl StepLog {
 
     fn store(&self) -> Result<&dyn FencedStore, BackendError> {
         let message = "this store does not support fenced values, which steps require; nothing was run";
-        self.client.backend().facets().fenced.ok_or_else(|| self.client.unsupported("steps", message))
+        self.client.backend().facets().fenced.ok_or_else(|| self.client.unsupported(OP, message))
     }
 
     async fn read(&self, key: &str) -> Result<Option<FencedValue>, StepError> {
@@ -324,25 +374,18 @@ impl StepLog {
 
     async fn retrying<'a, T, F>(
         &'a self,
-        call: impl Fn(&'a dyn FencedStore) -> F + Send,
+        call: impl Fn(&'a dyn FencedStore) -> F + Send + Sync,
     ) -> Result<T, StepError>
     where
         T: Send,
         F: Future<Output = Result<T, BackendError>> + Send,
     {
-        let give_up = self.client.now() + ASK_FOR;
-        loop {
-            let answer = call(self.store()?);
-            match answer.await {
-                Err(e) if e.is_retryable() && self.client.now() < give_up => {}
-                answer => return Ok(answer?),
-            }
-            self.client.0.watchdog.sleep_until(self.client.now() + PAUSE).await;
-        }
+        let store = self.store()?;
+        Ok(self.writer.send((OP, &self.name), || call(store)).await?)
     }
 
     async fn write(&self, change: FencedWrite<'_>) -> Result<(), StepError> {
-        let token = if mutant!(StepWithoutToken) { Token::LAST } else { self.token };
+        let token = if mutant!(StepWithoutToken) { Token::LAST } else { self.writer.token };
         // A retry has the same token: whether the first attempt was written makes no difference.
         let answer = self.retrying(|store| change.send(store, &self.name, token)).await?;
         Ok(answer.accepted().inspect_err(|_| crate::metrics::fencing_rejected("steps"))?)
@@ -379,7 +422,7 @@ impl fmt::Debug for StepLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StepLog")
             .field("name", &self.name)
-            .field("token", &self.token)
+            .field("token", &self.writer.token)
             .finish_non_exhaustive()
     }
 }
@@ -421,7 +464,8 @@ impl Lease {
     /// As [`StepLog::open`].
     pub async fn steps(&self, job: &str) -> Result<Steps<'_>, StepError> {
         self.check()?;
-        let log = StepLog::open(&self.client, self.name(), self.token(), job).await?;
+        let log = StepLog::new(&self.client, self.name(), self.token(), self.ttl().max(Settings::TTL));
+        let log = StepLog { outage_limit: self.settings.outage_limit, ..log }.opened(job).await?;
         Ok(Steps { lease: self, log, taken: HashSet::new() })
     }
 }
@@ -516,6 +560,6 @@ impl Steps<'_> {
     /// # Cancel safety
     /// As [`StepLog::delete`].
     pub async fn finish(self) -> Result<(), StepError> {
-        self.log.clear().await
+        self.log.recording(|log| async move { log.clear().await }).await
     }
 }

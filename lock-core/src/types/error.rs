@@ -75,6 +75,7 @@ struct Inner {
     message: String,
     is_connection_limit: bool,
     is_refused_connection: bool,
+    is_replica: bool,
     failing_since: BootTime,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
@@ -124,6 +125,7 @@ impl BackendError {
             message: message.into(),
             is_connection_limit: false,
             is_refused_connection: false,
+            is_replica: false,
             failing_since: BootTime::ZERO,
             source: None,
         }))
@@ -188,6 +190,18 @@ impl BackendError {
     /// Whether the [connection was refused](BackendError::with_refused_connection).
     pub fn is_refused_connection(&self) -> bool {
         self.0.is_refused_connection
+    }
+
+    /// Marks the error as a first connection that has reached a replica. The address is wrong, unless a failover is under way.
+    #[must_use]
+    pub fn with_replica(mut self) -> Self {
+        self.0.is_replica = true;
+        self
+    }
+
+    /// Whether a first connection has [reached a replica](BackendError::with_replica).
+    pub fn is_replica(&self) -> bool {
+        self.0.is_replica
     }
 
     /// Whether a client that has connected before should wait and retry. Its configuration has worked, so a refused

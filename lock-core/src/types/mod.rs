@@ -10,6 +10,7 @@ pub(crate) mod holder;
 pub mod invariants;
 pub(crate) mod name;
 pub(crate) mod owner;
+pub(crate) mod pending;
 pub(crate) mod rng;
 pub(crate) mod sync;
 pub(crate) mod sys;

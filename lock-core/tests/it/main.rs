@@ -11,6 +11,7 @@ mod callbacks;
 mod elections;
 mod entry_points;
 mod events;
+mod finishing;
 mod forcing;
 mod garbage;
 mod handshake;

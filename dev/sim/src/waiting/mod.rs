@@ -9,6 +9,7 @@
 mod bell;
 mod check;
 mod exclusive;
+pub(crate) mod failover;
 mod history;
 mod link;
 mod plan;

@@ -80,7 +80,7 @@ impl<'a> Pursuit<'a> {
         let client = self.client;
         self.refuse_beside_clean_ups()?;
         // A shutdown waits until it is known what came of the attempt.
-        let _counted = client.0.pending.count();
+        let _in_flight = client.0.pending.attempt();
         let mut floor = None;
         loop {
             let (sent_at, answered_at, answer) = self.ask(floor).await?;
@@ -134,7 +134,7 @@ impl<'a> Pursuit<'a> {
 
     /// Refuses while too many clean-ups are under way.
     fn refuse_beside_clean_ups(&self) -> Result<(), BackendError> {
-        if self.client.0.pending.cleanups() < CLEANUPS_MAX {
+        if self.client.0.pending.count() < CLEANUPS_MAX {
             return Ok(());
         }
         let message = format!(
@@ -261,7 +261,7 @@ impl<'a> Pursuit<'a> {
     /// The task that takes back what the store may hold. An owner is not used again after a release.
     fn let_go(&mut self) -> ReleaseTask {
         let (claim, now) = (self.claim(), self.client.now());
-        let mut task = self.client.release_task(claim, self.settings.store_ttl(), BootTime::ZERO, now);
+        let mut task = self.client.release_task(claim, self.settings.store_ttl(), None, now);
         (task.backend, task.timeout, task.again_at) =
             (self.backend(), self.timeout(), self.late_until.take());
         self.owner = OwnerId::random();

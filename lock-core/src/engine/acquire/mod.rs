@@ -34,7 +34,7 @@ use local_queue::Place;
 use meter::Acquiring;
 use readers::Gate;
 use step::{Action, Blocker, Event, Subscription, WaitState};
-pub(crate) use step::{FIRST_WAIT, Role};
+pub(crate) use step::{DENIAL_MAX, FIRST_WAIT, OUTAGE_BACKOFF_DIVISOR, Role};
 
 /// How long a waiter stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
@@ -162,12 +162,10 @@ impl<'a> Waiting<'a> {
 
     /// Lets the releases of this client's dropped guards of `name` reach the store first, if the caller cannot wait for them.
     async fn follow_releases(&mut self, name: &LeaseName) -> Result<(), BackendError> {
-        let pending = &self.client.0.pending;
-        if pending.cleanups() == 0 || !self.state.is_immediate() {
-            return Ok(());
-        }
+        let releases = self.state.is_immediate().then(|| self.client.0.pending.releases_of(name));
+        let Some(releases) = releases.flatten() else { return Ok(()) };
         // why: this acquire has sent nothing.
-        let ended = self.client.bounded("acquire", Effect::None, pending.releases.ended(name).map(Ok));
+        let ended = self.client.bounded("acquire", Effect::None, releases.passed().map(Ok));
         Box::pin(ended).await.map_err(|error| error.with_name(name))
     }
 

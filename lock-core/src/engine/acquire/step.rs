@@ -34,13 +34,13 @@ use crate::types::rng::Jitter;
 use crate::{BootTime, LeaseClient, PollWaiter, Wait};
 
 /// The backoff doubles from the minimum to the maximum. In a long outage it grows further, so that many waiters do not
-/// overload a store that comes back.
+/// overload a store that comes back. After a failover of 40 s, a waiter is still back within 1.25 s.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
-const OUTAGE_BACKOFF_DIVISOR: u32 = 8;
+pub(crate) const OUTAGE_BACKOFF_DIVISOR: u32 = 32;
 /// How long a waiter outlasts denials, as while its permissions are replaced. Then it reports that they are gone.
-const DENIAL_MAX: Duration = Duration::from_secs(60);
+pub(crate) const DENIAL_MAX: Duration = Duration::from_secs(60);
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
 pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.

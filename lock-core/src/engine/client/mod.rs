@@ -3,8 +3,8 @@
 //! 1. A new client registers with the watchdog, which renews its leases in batches.
 //! 2. Settings that the store cannot keep are refused before any I/O ([`validate`]).
 //! 3. An acquire tries, waits and retries ([`acquire`]). Every call to the store has a time limit ([`timeout`]).
-//! 4. Dropped guards and abandoned attempts leave clean-ups to the watchdog's I/O thread. A shutdown waits for them, and
-//!    then closes the backend.
+//! 4. Records and releases are [pending writes](super::pending) until the store has acknowledged them. A shutdown waits for
+//!    them, and then closes the backend.
 
 mod acquire;
 mod timeout;
@@ -21,11 +21,12 @@ use crate::engine::acquire::handover::Handover;
 use crate::engine::acquire::local_queue::LocalQueues;
 use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
-use crate::engine::watchdog::{IoTask, Lanes, Pending, ReleaseTask};
+use crate::engine::watchdog::{IoTask, Lanes, ReleaseTask};
 use crate::kit::watch::{Watch, inspect_many};
+use crate::types::pending::PendingWrites;
 use crate::{
     BackendError, BootTime, Claim, Declared, Effect, ErrorKind, HoldMode, HolderInfo, Inspection,
-    LeaseBackend, LeaseName, Page, Profile, Watchdog,
+    LeaseBackend, LeaseName, Page, Profile, Watchdog, WriteKind,
 };
 
 /// One call of a wrapper is many calls of the store, so its timeout grows by this many of the measured round trips. The last
@@ -46,7 +47,7 @@ pub(crate) struct ClientInner {
     pub(crate) group: u32,
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) operation_timeout: Duration,
-    pub(crate) pending: Arc<Pending>,
+    pub(crate) pending: Arc<PendingWrites>,
     /// None where the store's queue serves every waiter.
     pub(crate) handover: Option<Handover>,
     pub(crate) queues: Arc<LocalQueues>,
@@ -60,6 +61,8 @@ pub(crate) struct ClientInner {
     pub(crate) this_process: OnceLock<HolderInfo>,
     /// What the handshake measured; zero before.
     round_trip_nanos: AtomicU64,
+    /// When a request last failed, in nanoseconds of the boot clock.
+    failed_at: AtomicU64,
     closed: AtomicBool,
 }
 
@@ -90,13 +93,14 @@ impl LeaseClient {
         let lanes = Arc::new(Lanes::new(timeout).metered(backend.profile().name));
         let group = watchdog.shared().add_group(Arc::clone(&backend), Arc::clone(&lanes));
         let handover = backend.profile().has_unqueued_waiters.then(|| Handover::new(backend.profile().wait));
+        let pending = backend.facets().pending.cloned().unwrap_or_default();
         LeaseClient(Arc::new(ClientInner {
             backend,
             watchdog: watchdog.clone(),
             group,
             lanes,
             operation_timeout: timeout,
-            pending: Arc::default(),
+            pending,
             handover,
             queues: Arc::default(),
             waited: Waited::default(),
@@ -105,6 +109,7 @@ impl LeaseClient {
             semaphores: Mutex::default(),
             this_process: OnceLock::new(),
             round_trip_nanos: AtomicU64::new(0),
+            failed_at: AtomicU64::new(0),
             closed: AtomicBool::new(false),
         }))
     }
@@ -195,8 +200,10 @@ impl LeaseClient {
         }
     }
 
-    /// Rejects new acquires, waits at most `limit` for pending cleanups (dropped guards, abandoned attempts),
-    /// and closes the backend. Returns the number of unfinished cleanups.
+    /// Rejects new acquires, waits at most `limit` for the [pending writes](LeaseClient::pending_writes), and closes the
+    /// backend. Returns the number of unfinished records, releases and cleanups, and [logs](crate::events) them.
+    ///
+    /// A program that should finish its writes through a failover calls [`LeaseClient::flush`] first.
     ///
     /// Release your leases first: any that are still held are no longer renewed, and expire.
     ///
@@ -211,13 +218,7 @@ impl LeaseClient {
             self.await_cleanups(limit).await;
         }
         let _ = self.by(self.now() + self.0.operation_timeout, self.0.backend.close()).await;
-        self.0.pending.pending()
-    }
-
-    /// The wait of [`LeaseClient::shutdown`], with the store left open. Public for the CLI.
-    #[doc(hidden)]
-    pub async fn await_cleanups(&self, limit: Duration) {
-        let _ = self.by(self.now() + limit, self.0.pending.idle()).await;
+        self.report_unfinished()
     }
 
     pub(crate) fn now(&self) -> BootTime {
@@ -237,7 +238,7 @@ impl LeaseClient {
     }
 
     /// Whether its watchdog was started before a fork.
-    fn is_inherited(&self) -> bool {
+    pub(crate) fn is_inherited(&self) -> bool {
         self.0.watchdog.shared().origin.is_inherited()
     }
 
@@ -255,30 +256,33 @@ impl LeaseClient {
         self.0.closed.load(Ordering::Acquire)
     }
 
-    /// The task that takes back whatever `claim` may hold, for `store_ttl` at most.
+    /// Lists the task that takes back whatever `claim` may hold. It is a clean-up, unless it releases a user's lease, which
+    /// `helps_until` a time.
     pub(crate) fn release_task(
         &self,
         claim: Claim,
         store_ttl: Duration,
-        keep_until: BootTime,
+        helps_until: Option<BootTime>,
         now: BootTime,
     ) -> ReleaseTask {
+        let kind = if helps_until.is_some() { WriteKind::Release } else { WriteKind::Cleanup };
+        let helps_until = helps_until.unwrap_or(now);
+        let ticket = self.0.pending.add(kind, &claim.name, now, helps_until);
         ReleaseTask {
             backend: Arc::clone(&self.0.backend),
             lanes: Arc::clone(&self.0.lanes),
             claim,
-            keep_until,
+            keep_until: BootTime::ZERO,
             timeout: self.0.operation_timeout,
-            until: now + store_ttl,
+            until: helps_until.max(now + store_ttl),
             again_at: None,
             place: None,
-            releasing: None,
-            counted: self.0.pending.cleanup(),
+            ticket,
         }
     }
 
-    pub(crate) fn release_in_background(&self, mut task: ReleaseTask) {
-        task.releasing = Some(self.0.pending.releases.start(&task.claim.name));
+    pub(crate) fn release_in_background(&self, task: ReleaseTask) {
+        task.ticket.close_barrier();
         self.submit(IoTask::Release(task));
     }
 

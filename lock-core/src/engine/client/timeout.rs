@@ -1,5 +1,6 @@
 //! Time limits of calls, on the watchdog's clock: a runtime's timers stop during suspend.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::kit::request_timeout::RequestTimeout;
@@ -76,7 +77,13 @@ impl LeaseClient {
     /// Adds the start of the outage to the error of a request that has just failed.
     pub(crate) fn timed(&self, error: BackendError, sent_at: BootTime, timeout: Duration) -> BackendError {
         let now = self.now();
+        self.0.failed_at.fetch_max(now.as_nanos(), Ordering::Relaxed);
         error.with_failing_since(if now.since(sent_at + timeout) > PAUSE_MIN { now } else { sent_at })
+    }
+
+    /// When a caller's request last failed.
+    pub(crate) fn failed_at(&self) -> BootTime {
+        BootTime::from_nanos(self.0.failed_at.load(Ordering::Relaxed))
     }
 
     pub(crate) fn timeout(&self, op: &'static str, effect: Effect, after: Duration) -> BackendError {

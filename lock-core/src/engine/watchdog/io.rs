@@ -2,39 +2,33 @@
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use super::WatchdogShared;
-use super::releases::{Releases, Releasing};
 use super::step::{Batch, Event, Key};
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::measured::Measured;
-use crate::kit::backoff::Backoff;
+use crate::engine::pending::retry::Retry;
 use crate::kit::request_timeout::{RequestTimeout, relayed};
 use crate::metrics::Meters;
+use crate::types::pending::Ticket;
 use crate::types::sync::guarded;
 use crate::{
     Attempt, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseBackend, LeaseState, ReleaseRequest,
-    RenewAnswer, Renewal,
+    RenewAnswer, Renewal, WriteKind,
 };
 
 /// Calls in flight at once, for each client: renewals, and clean-ups beside them, so that neither a
 /// store that hangs nor a kind of call that hangs starves the others.
 const RENEWALS_IN_FLIGHT_MAX: usize = 48;
 const CLEANUPS_IN_FLIGHT_MAX: usize = 16;
-/// Pauses between tries of a background release.
-const RELEASE_PAUSE_MIN: Duration = Duration::from_millis(50);
-const RELEASE_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// A store that has been away for long is asked less often: every eighth of the time it was away.
-const RELEASE_PAUSE_DIVISOR: u32 = 8;
-const RELEASE_PAUSE_LIMIT: Duration = Duration::from_secs(30);
 /// Clean-ups of one client under way at once, beyond which it acquires nothing more (I10): each acquire may
 /// leave one behind, and a store that does not answer ends none. More than the leases that one process
 /// holds in any measurement here, so that dropping all of them at once is not in the way of the next.
@@ -111,69 +105,6 @@ pub(crate) enum IoTask {
     Stop,
 }
 
-/// Counts the clean-ups of one client, and the attempts that may leave one, so that a shutdown can wait
-/// for them.
-#[derive(Debug, Default)]
-pub(crate) struct Pending {
-    count: AtomicUsize,
-    cleanups: AtomicUsize,
-    idle: Notify,
-    pub(crate) releases: Arc<Releases>,
-}
-
-impl Pending {
-    /// Counts what may leave a clean-up behind.
-    pub(crate) fn count(self: &Arc<Self>) -> Counted {
-        self.count.fetch_add(1, Ordering::AcqRel);
-        Counted { pending: Arc::clone(self), is_cleanup: false }
-    }
-
-    /// Counts a clean-up.
-    pub(crate) fn cleanup(self: &Arc<Self>) -> Counted {
-        self.cleanups.fetch_add(1, Ordering::Relaxed);
-        let mut counted = self.count();
-        counted.is_cleanup = true;
-        counted
-    }
-
-    pub(crate) fn pending(&self) -> usize {
-        self.count.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn cleanups(&self) -> usize {
-        self.cleanups.load(Ordering::Relaxed)
-    }
-
-    pub(crate) async fn idle(&self) {
-        loop {
-            let mut notified = pin!(self.idle.notified());
-            notified.as_mut().enable();
-            if self.pending() == 0 {
-                return;
-            }
-            notified.await;
-        }
-    }
-}
-
-/// Under way until it is dropped.
-#[derive(Debug)]
-pub(crate) struct Counted {
-    pending: Arc<Pending>,
-    is_cleanup: bool,
-}
-
-impl Drop for Counted {
-    fn drop(&mut self) {
-        if self.is_cleanup {
-            self.pending.cleanups.fetch_sub(1, Ordering::Relaxed);
-        }
-        if self.pending.count.fetch_sub(1, Ordering::AcqRel) == 1 {
-            self.pending.idle.notify_waiters();
-        }
-    }
-}
-
 /// A release that nobody waits for.
 pub(crate) struct ReleaseTask {
     pub(crate) backend: Arc<dyn LeaseBackend>,
@@ -190,12 +121,15 @@ pub(crate) struct ReleaseTask {
     pub(crate) again_at: Option<BootTime>,
     /// Keeps the client's next waiter back until the store has answered once.
     pub(crate) place: Option<crate::engine::acquire::local_queue::Place>,
-    /// Keeps the client's tries back until a call has returned. If the store is silent, they time out in their own time.
-    pub(crate) releasing: Option<Releasing>,
-    pub(crate) counted: Counted,
+    /// Its barrier keeps the client's tries back until a call has returned. If the store is silent, they time out.
+    pub(crate) ticket: Ticket,
 }
 
 impl ReleaseTask {
+    fn unanswered(&self, kind: ErrorKind, why: &str) -> BackendError {
+        BackendError::new(kind, Effect::Unknown, self.backend.profile().name, "release", why)
+    }
+
     fn tell(&self, outcome: &'static str) {
         let claim = &self.claim;
         guarded(|| events::cleaned_up(self.backend.profile().name, &claim.name, claim.owner, outcome));
@@ -251,10 +185,11 @@ impl Drop for EndsQuietly {
 
 #[allow(clippy::future_not_send)] // lives on the I/O thread
 pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::UnboundedReceiver<IoTask>) {
-    let (cleaning, mut is_stopping) = (Arc::new(Pending::default()), false);
+    // Each clean-up under way has a receiver.
+    let (cleaning, mut is_stopping) = (watch::Sender::new(()), false);
     while let Some(task) = inbox.recv().await {
         let shared = Weak::clone(&shared);
-        let counted = cleaning.count();
+        let counted = cleaning.subscribe();
         match task {
             IoTask::Renew(_) if is_stopping => drop(counted),
             IoTask::Renew(batch) => drop(tokio::spawn(async move {
@@ -304,7 +239,7 @@ pub(super) async fn serve(shared: Weak<WatchdogShared>, mut inbox: mpsc::Unbound
         }
     }
     let grace = Timing(shared);
-    let _ = grace.within(STOP_GRACE, cleaning.idle()).await;
+    let _ = grace.within(STOP_GRACE, cleaning.closed()).await;
 }
 
 /// How long a batch may wait for its turn before its leases are at risk.
@@ -479,9 +414,8 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
                 backend: Arc::clone(&task.backend),
                 lanes: Arc::clone(&task.lanes),
                 claim: task.claim.clone(),
-                counted: task.counted.pending.cleanup(),
+                ticket: task.ticket.another(timing.now()),
                 place: None,
-                releasing: None,
                 ..task
             };
             let timeout = task.timeout;
@@ -499,40 +433,50 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
 
 /// Releases until the store answers, or until it has let the grant run out by itself.
 async fn release(timing: &Timing, mut task: ReleaseTask) {
-    let started = timing.now();
-    let mut backoff = Backoff::new(RELEASE_PAUSE_MIN, RELEASE_PAUSE_MAX);
+    if let Some(records) = task.ticket.records_ahead() {
+        // Otherwise the next holder would repeat the work.
+        if timing.within(task.until.since(timing.now()), records.passed()).await.is_none() {
+            return task.tell("expired");
+        }
+    }
+    let kind = task.ticket.kind().unwrap_or(WriteKind::Cleanup);
+    let mut retry = Retry::of(kind, task.until.since(timing.now()));
     loop {
         // For the call alone: whoever pauses holds up nobody. Never closed.
         let permit = task.lanes.cleanups.acquire().await;
-        let now = timing.now();
-        let mut request = ReleaseRequest::new(task.claim.clone(), now);
-        request.keep_for = task.keep_until.since(now);
+        let sent_at = timing.now();
+        let mut request = ReleaseRequest::new(task.claim.clone(), sent_at);
+        request.keep_for = task.keep_until.since(sent_at);
         let call = AssertUnwindSafe(task.backend.release(&request)).catch_unwind();
         let answer = timing.within(task.timeout, call).await;
         drop(permit);
         guarded(|| drop(task.place.take()));
-        drop(task.releasing.take_if(|_| answer.is_some()));
-        match answer {
-            Some(Ok(Ok(outcome))) => match task.again_at.take() {
-                Some(at) => {
-                    timing.sleep(at.since(timing.now())).await;
-                    // What was kept is kept already; the repetition only ends what came late.
-                    task.keep_until = BootTime::ZERO;
-                    continue;
-                }
-                None => return task.tell(events::word(&outcome)),
-            },
-            Some(Ok(Err(e))) if !e.is_retryable() => {
-                return task.tell("refused");
+        if answer.is_some() {
+            task.ticket.open_barrier();
+        }
+        let error = match answer {
+            Some(Ok(Ok(outcome))) => {
+                let Some(at) = task.again_at.take() else { return task.tell(events::word(&outcome)) };
+                task.ticket.becomes_cleanup();
+                timing.sleep(at.since(timing.now())).await;
+                // What was kept is kept already; the repetition only ends what came late.
+                task.keep_until = BootTime::ZERO;
+                continue;
             }
-            Some(Ok(Err(_))) | Some(Err(_)) | None => {}
-        }
+            Some(Ok(Err(error))) => error,
+            Some(Err(_)) => task.unanswered(ErrorKind::Other, "the backend panicked"),
+            None => {
+                task.unanswered(ErrorKind::Timeout, "the store did not respond within the operation timeout")
+            }
+        };
         let now = timing.now();
-        if now >= task.until {
-            return task.tell("expired");
+        if !retry.is_temporary(&error, now) {
+            return task.tell("refused");
         }
-        let away = (now.since(started) / RELEASE_PAUSE_DIVISOR).min(RELEASE_PAUSE_LIMIT);
-        backoff.longest = RELEASE_PAUSE_MAX.max(away);
-        timing.sleep(backoff.next_pause()).await;
+        let Some(next) = retry.next(sent_at, now).filter(|_| now < task.until) else {
+            return task.tell("expired");
+        };
+        task.ticket.set_error(Some(&error));
+        timing.sleep(next.since(now)).await;
     }
 }

@@ -23,7 +23,6 @@ mod io;
 mod model;
 mod on_tokio;
 mod pause;
-mod releases;
 pub(crate) mod step;
 
 use std::fmt;
@@ -44,7 +43,7 @@ use crate::{Alarm, BackendContext, BootTime, Clock, LeaseBackend, LeaseState, Ow
 
 pub use driven::Driven;
 pub use io::current_thread_runtime;
-pub(crate) use io::{Abandoned, CLEANUPS_MAX, IoTask, Lanes, Pending, ReleaseTask};
+pub(crate) use io::{Abandoned, CLEANUPS_MAX, IoTask, Lanes, ReleaseTask};
 pub(crate) use on_tokio::TokioClock;
 use pause::{Pauses, suspended};
 use step::{Action, Event, Group, Key, State};

@@ -10,6 +10,7 @@ mod calendar;
 mod collect;
 mod election;
 mod error;
+mod former_holder;
 mod idle_limits;
 mod limit;
 mod once;
@@ -31,6 +32,7 @@ use std::time::Duration;
 pub use all::{Leases, LockAll};
 pub use election::Election;
 pub use error::{Error, InvalidLock};
+pub use former_holder::FormerHolder;
 pub use once::OncePer;
 pub use period::{CalendarUnit, Period, PeriodOffset, PeriodStatus, PeriodWarning, Schedule};
 pub use period_record::FinishedPeriod;
@@ -248,12 +250,14 @@ impl Lease {
     /// background.
     ///
     /// # Errors
-    /// [`LeaseOver`] if the lease had ended, here or in the store.
+    /// [`LeaseOver`] if the lease had ended, here or in the store. What the store finds after the lease's deadline does not
+    /// count, because the grant may have expired while the release was under way.
     ///
     /// # Cancel safety
     /// As [`Lease::release`].
     pub async fn complete(self) -> Result<(), LeaseOver> {
         let (checked, name, token) = (self.check(), self.name().clone(), self.token());
+        let (client, deadline) = (self.client.clone(), self.cell.deadline());
         self.cell.cancel();
         // Such a grant serves its lock delay by expiring, so the store is not asked.
         let is_left_to_expire =
@@ -261,6 +265,7 @@ impl Lease {
         let cause = match self.release().await {
             Ok(Released::AlreadyReleased) if is_left_to_expire => return checked,
             Ok(Released::Released) | Err(_) => return checked,
+            Ok(_) if deadline.is_some_and(|deadline| client.now() >= deadline) => return checked,
             Ok(Released::NotHeld { by: Some(holder) }) => LostCause::taken(&holder),
             Ok(Released::NotHeld { by: None } | Released::AlreadyReleased) => LostCause::ExpiredInStore,
         };

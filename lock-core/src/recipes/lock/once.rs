@@ -10,11 +10,12 @@ use super::period_pages::Entry;
 use super::period_record::{Record, Run, Shift, ZoneRules};
 #[cfg(feature = "calendar")]
 use super::{CalendarUnit, Zone};
-use super::{Error, InvalidLock, Lock, Period, PeriodOffset, PeriodStatus, PeriodWarning, run_and_release};
+use super::{Error, FormerHolder, InvalidLock, Lock, Period, PeriodOffset, PeriodStatus, PeriodWarning};
 use crate::engine::acquire::Waiting;
 use crate::engine::events;
+use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
-use crate::{Lease, LeaseName, RenewError};
+use crate::{Contention, Lease, LeaseName, Wait};
 
 /// A record may be this far ahead of the local clock, or one period if that is longer.
 const SKEW_MAX: Duration = Duration::from_secs(300);
@@ -131,10 +132,10 @@ impl OncePer {
     /// Work that stops early, for example at a revocation, returns an error or calls [`Lease::mark_cut_off`].
     ///
     /// # Errors
-    /// The error of `work`, or those of [`OncePer::acquire`] and [`OncePer::finish`].
+    /// The error of `work`, or those of [`OncePer::acquire`] and [`OncePer::complete`].
     ///
     /// # Cancel safety
-    /// As [`Lock::run`]. The period may or may not be recorded.
+    /// As [`Lock::run`]. Once `work` has succeeded, its record continues in the background.
     #[allow(clippy::future_not_send)] // Send whenever `work` is
     pub async fn run<T, E: From<Error>>(
         &self,
@@ -161,7 +162,7 @@ impl OncePer {
     /// As [`OncePer::run`], for work with any error type. Like [`Lock::run`], it returns the work's result inside its own.
     ///
     /// # Errors
-    /// Those of [`OncePer::acquire`] and [`OncePer::finish`].
+    /// Those of [`OncePer::acquire`] and [`OncePer::complete`].
     ///
     /// # Cancel safety
     /// As [`OncePer::run`].
@@ -196,14 +197,16 @@ impl OncePer {
         let job = self.current();
         let period = job.period()?;
         let Some(lease) = job.acquire().await? else { return Ok(Ok(None)) };
-        let recorded = async |lease: &Lease| {
-            let output = work(lease, period).await;
-            if output.is_ok() || mutant!(FailedRunCounts) {
-                job.finish(lease).await?;
+        match lease.run(work(&lease, period)).await.map_err(|error| error.over().clone()) {
+            // Outside `run`, because the record must outlast the lease.
+            Ok(output) if output.is_ok() || mutant!(FailedRunCounts) => {
+                job.complete(lease).await.map(|()| output.map(Some))
             }
-            Ok(output.map(Some))
-        };
-        run_and_release(lease, recorded).await?
+            ran => {
+                let completed = lease.complete().await;
+                Ok(ran.and_then(|output| completed.map(|()| output.map(Some)))?)
+            }
+        }
     }
 
     /// The period.
@@ -242,27 +245,46 @@ impl OncePer {
     /// The first half of [`OncePer::run`]: waits for the lock, unless the period is done before or meanwhile. A skipped
     /// run does not keep the name for its [`min_hold`](crate::Settings::min_hold).
     ///
+    /// If the name has expired during an outage, the former holder gets 2.5 s from the store's return to record its work.
+    ///
     /// # Errors
     /// As [`Lock::acquire`] and [`OncePer::is_done`].
     ///
     /// # Cancel safety
     /// As [`Lock::acquire`].
     pub async fn acquire(&self) -> Result<Option<Lease>, Error> {
-        let (name, mut waiting) = (self.lock.name.clone()?, self.lock.options.waiting());
+        let (name, former) = (self.lock.name.clone()?, FormerHolder::new(&self.lock.options.client, false));
+        let mut observe = |refusal: &Contention| former.refused(refusal);
+        let mut waiting = self.lock.options.waiting().observed_by(&mut observe);
         let status = self.status_within(&mut waiting, &name).await?;
         if status.is_done {
             log_warning(&name, &status);
             return Ok(None);
         }
-        let lease = self.lock.acquire_within(&mut waiting, &name, &self.lock.options.checked()?).await?;
-        // Another host may have completed the period during the wait.
-        let status =
-            self.status_within(&mut waiting, &name).await.inspect(|status| log_warning(&name, status));
-        match status.map(|status| status.is_done && !mutant!(PeriodNotRechecked)) {
-            Ok(false) => Ok(Some(lease)),
-            skipped => {
-                lease.release_unused().await;
-                skipped.map(|_| None)
+        loop {
+            let lease = self.lock.acquire_within(&mut waiting, &name, &self.lock.options.checked()?).await?;
+            former.granted();
+            // Another host may have completed the period during the wait.
+            let mut status = self.status_within(&mut waiting, &name).await;
+            let left = match waiting.left() {
+                Wait::Forever => Duration::MAX,
+                Wait::AtMost(left) => left,
+            };
+            if status.as_ref().is_ok_and(|status| !status.is_done) && former.await_record(&lease, left).await
+            {
+                status = self.status_within(&mut waiting, &name).await;
+            }
+            let status = status.inspect(|status| log_warning(&name, status));
+            match status.map(|status| status.is_done && !mutant!(PeriodNotRechecked)) {
+                // An outage has cost the lease before any work began, so the wait goes on.
+                Ok(false) if former.has_failed_since_grant() && !left.is_zero() && lease.check().is_err() => {
+                    lease.release_unused().await;
+                }
+                Ok(false) => return Ok(Some(lease)),
+                skipped => {
+                    lease.release_unused().await;
+                    return skipped.map(|_| None);
+                }
             }
         }
     }
@@ -280,21 +302,46 @@ impl OncePer {
         }
     }
 
-    /// The second half, for work that returned success: records the period, unless the lease has ended or the work was
+    /// The second half, for work that returned success: records the period as [`OncePer::finish`] does, and releases the
+    /// lease. It is no error if the lease runs out while the record is retried.
+    ///
+    /// # Errors
+    /// As [`OncePer::finish`] and [`Lease::complete`].
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, even before its first poll, the record and then the release continue in the background.
+    pub fn complete(&self, lease: Lease) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+        let (job, name, checked) = (self.clone(), lease.name().clone(), lease.check());
+        let was_valid = checked.is_ok();
+        let recording =
+            self.lock.options.client.record(&name, (lease.token(), lease.ttl()), |writer| async move {
+                let recording = async {
+                    checked?;
+                    if is_finished(&lease).await? { job.write(&writer).await } else { Ok(()) }
+                };
+                (recording.await, lease)
+            });
+        let outage_limit = self.lock.options.settings.outage_limit;
+        async move {
+            let (recorded, lease) = recording.within(outage_limit).await?;
+            match lease.complete().await {
+                Err(over) if was_valid && recorded.is_ok() && over.state.has_run_out() => Ok(()),
+                completed => completed.map_err(Error::from).and(recorded),
+            }
+        }
+    }
+
+    /// Records the period of work that has just returned success, unless the lease has ended or the work was
     /// [cut off](Lease::mark_cut_off). Work that is told to stop often reports success without having finished.
     ///
     /// # Errors
     /// [`Error::Lost`], or as [`OncePer::mark_done`].
     ///
     /// # Cancel safety
-    /// If the future is dropped, the period may be recorded.
+    /// If the future is dropped, the period may be recorded, also later.
     pub async fn finish(&self, lease: &Lease) -> Result<(), Error> {
-        // A forced release shows only at a renewal.
-        if let Err(RenewError::Over(over)) = lease.renew().await {
-            return Err(over.into());
-        }
         lease.check()?;
-        if lease.cell.is_cut_off() { Ok(()) } else { self.mark_done(lease).await }
+        if is_finished(lease).await? { self.mark_done(lease).await } else { Ok(()) }
     }
 
     /// Whether the period is recorded as done. The result can become outdated unless it is read under the
@@ -368,27 +415,35 @@ impl OncePer {
 
     /// Records the period as done, whatever became of the work. `lease` is the lease of this job's lock.
     ///
+    /// It retries through an outage for five minutes, or for one TTL if that is longer, also after the lease has ended. With an
+    /// [`outage_limit`](crate::Settings::outage_limit) on the job's lock, it fails after that limit, though not before one TTL.
+    /// The record then continues in the background, as it does if the future is dropped.
+    ///
     /// # Errors
     /// [`Error::Backend`], after which the period may be recorded; [`Error::Other`] with a [`Stale`](crate::Stale) if a
     /// later holder has written the record.
     pub async fn mark_done(&self, lease: &Lease) -> Result<(), Error> {
+        let (job, options) = (self.clone(), &self.lock.options);
+        let write = |writer| async move { job.write(&writer).await };
+        let recording = options.client.record(lease.name(), (lease.token(), lease.ttl()), write);
+        recording.within(options.settings.outage_limit).await?
+    }
+
+    async fn write(&self, writer: &Writer) -> Result<(), Error> {
         let period = self.period()?;
         if period.unix_ms.is_none() {
             let expires_unix_ms =
                 self.forget_after.map(|age| self.lock.now_unix_ms().saturating_add(millis(age)));
             let entry =
                 Entry { key: period.label, requested_unix_ms: self.requested_unix_ms, expires_unix_ms };
-            // Boxed, so that it does not deepen the type of the caller's future.
-            return async { Keys::read(&self.lock, Some(lease)).await?.add(lease, entry).await }
-                .boxed()
-                .await;
+            return Keys::read(&self.lock, Some(writer)).await?.add(writer, entry).await;
         }
         let shift = self
             .offset
             .map(|offset| Shift { offset_ms: offset.as_millis(), clock_unix_ms: self.requested_unix_ms });
         let unix_ms = self.unshifted_unix_ms()?;
         let run = Run::new(period, unix_ms, self.zone(unix_ms), shift);
-        Record::update(&self.lock, lease, |record| record.add(&run)).await
+        Record::update(&self.lock, writer, |record| record.add(&run)).await
     }
 
     #[cfg_attr(not(feature = "calendar"), allow(unused_variables))]
@@ -398,6 +453,14 @@ impl OncePer {
             Rule::Calendar(_, zone) => Some(zone.rules(from_unix_ms)),
             Rule::Every(_) | Rule::Key(_) => None,
         }
+    }
+}
+
+/// Whether work that has just returned success under a valid lease counts as finished.
+async fn is_finished(lease: &Lease) -> Result<bool, Error> {
+    match lease.unnoticed_loss().await {
+        Some(over) => Err(over.into()),
+        None => Ok(!lease.cell.is_cut_off()),
     }
 }
 

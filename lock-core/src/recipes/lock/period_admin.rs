@@ -7,7 +7,12 @@ use super::period_keys::Keys;
 use super::period_record::Record;
 use super::{Error, FinishedPeriod, Lock, Schedule};
 use crate::Lease;
+use crate::engine::pending::record::Writer;
+use crate::engine::pending::retry::Retry;
 use crate::kit::kinds::RecordKind;
+
+/// A reset retries a request for one TTL and this many timeouts, because a single timeout can exceed a short TTL.
+const TIMEOUTS_MAX: u32 = 4;
 
 impl Lock {
     /// The recorded runs of this name: the last one of each duration and calendar unit, and then the keys, oldest first.
@@ -36,13 +41,15 @@ impl Lock {
     pub async fn reset_periods(&self, schedule: Option<Schedule>) -> Result<Vec<FinishedPeriod>, Error> {
         let schedule = schedule.map(Schedule::checked).transpose()?;
         let lease = self.acquire_for_reset().await?;
+        let writer = self.resetter(&lease);
         let forgetting = async {
             if let Some(Schedule::Key(key)) = &schedule {
-                return Keys::read(self, Some(&lease)).await?.remove(&lease, key).await;
+                return Keys::read(self, Some(&writer)).await?.remove(&writer, key).await;
             }
-            let mut forgotten = Record::update(self, &lease, |record| record.take(schedule.as_ref())).await?;
+            let mut forgotten =
+                Record::update(self, &writer, |record| record.take(schedule.as_ref())).await?;
             if schedule.is_none() {
-                forgotten.extend(self.forget_keys_until(&lease, u64::MAX).await?);
+                forgotten.extend(self.forget_keys_until(&writer, u64::MAX).await?);
             }
             Ok(forgotten)
         };
@@ -61,7 +68,7 @@ impl Lock {
     pub async fn reset_keys_older_than(&self, age: Duration) -> Result<Vec<FinishedPeriod>, Error> {
         let until = self.now_unix_ms().saturating_sub(millis(age));
         let lease = self.acquire_for_reset().await?;
-        let forgotten = self.forget_keys_until(&lease, until).await;
+        let forgotten = self.forget_keys_until(&self.resetter(&lease), until).await;
         lease.release_unused().await;
         forgotten
     }
@@ -72,7 +79,13 @@ impl Lock {
         self.acquire().await
     }
 
-    async fn forget_keys_until(&self, lease: &Lease, unix_ms: u64) -> Result<Vec<FinishedPeriod>, Error> {
-        Keys::read(self, Some(lease)).await?.remove_until(lease, unix_ms).await
+    fn resetter(&self, lease: &Lease) -> Writer {
+        let client = &self.options.client;
+        let limit = lease.ttl().saturating_add(client.0.operation_timeout.saturating_mul(TIMEOUTS_MAX));
+        Writer::new(client, lease.token(), Retry::new(limit))
+    }
+
+    async fn forget_keys_until(&self, writer: &Writer, unix_ms: u64) -> Result<Vec<FinishedPeriod>, Error> {
+        Keys::read(self, Some(writer)).await?.remove_until(writer, unix_ms).await
     }
 }

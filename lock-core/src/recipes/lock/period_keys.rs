@@ -16,8 +16,9 @@ use super::period_pages::{Entry, Pages};
 use super::period_record::Record;
 use super::period_value::Content;
 use super::{Error, FinishedPeriod, Lock, Period, Schedule};
+use crate::FENCED_VALUE_BYTES_MAX;
+use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
-use crate::{FENCED_VALUE_BYTES_MAX, Lease};
 
 const FORMAT: u32 = 1;
 
@@ -42,8 +43,8 @@ pub(super) struct Keys<'a> {
 }
 
 impl<'a> Keys<'a> {
-    /// A caller that will write passes its lease.
-    pub(super) async fn read(lock: &'a Lock, writer: Option<&Lease>) -> Result<Self, Error> {
+    /// A caller that will write passes its [`Writer`].
+    pub(super) async fn read(lock: &'a Lock, writer: Option<&Writer>) -> Result<Self, Error> {
         let (list, index) = (lock.stored(RecordKind::KeyList)?, lock.stored(RecordKind::KeyIndex)?);
         let (list, index) = (list.read::<Record>(writer), index.read::<Index>(writer));
         let (list, index) = match writer {
@@ -53,7 +54,7 @@ impl<'a> Keys<'a> {
             }
             None => (list.await?, index.await?),
         };
-        let seed = writer.filter(|_| index.seed == 0).map_or(index.seed, |lease| lease.token().get());
+        let seed = writer.filter(|_| index.seed == 0).map_or(index.seed, |writer| writer.token.get());
         let pages = Pages { lock, count: index.pages, seed, now_unix_ms: lock.now_unix_ms() };
         let mut latest = with_dropped(list.into_keys(), index.latest);
         latest.retain(|entry| entry.counts_at(pages.now_unix_ms));
@@ -81,32 +82,32 @@ impl<'a> Keys<'a> {
         Ok((is_spent && self.pages.count == indexed).then_some(indexed))
     }
 
-    pub(super) async fn add(mut self, lease: &Lease, entry: Entry) -> Result<(), Error> {
+    pub(super) async fn add(mut self, writer: &Writer, entry: Entry) -> Result<(), Error> {
         self.latest.retain(|known| known.key != entry.key);
         self.latest.push(entry);
-        self.write(lease).await
+        self.write(writer).await
     }
 
-    pub(super) async fn remove(mut self, lease: &Lease, key: &str) -> Result<Vec<FinishedPeriod>, Error> {
-        let older = self.pages.remove(lease, key).await?;
+    pub(super) async fn remove(mut self, writer: &Writer, key: &str) -> Result<Vec<FinishedPeriod>, Error> {
+        let older = self.pages.remove(writer, key).await?;
         let latest = self.latest.extract_if(.., |entry| entry.key == key).collect();
         let removed = finished(older, latest, self.pages.now_unix_ms);
-        self.write(lease).await.map(|()| removed)
+        self.write(writer).await.map(|()| removed)
     }
 
     /// Removes the keys that were requested at `unix_ms` or before.
     pub(super) async fn remove_until(
         mut self,
-        lease: &Lease,
+        writer: &Writer,
         unix_ms: u64,
     ) -> Result<Vec<FinishedPeriod>, Error> {
-        let older = self.pages.remove_until(lease, unix_ms).await?;
+        let older = self.pages.remove_until(writer, unix_ms).await?;
         let latest = self.latest.extract_if(.., |entry| entry.requested_unix_ms <= unix_ms).collect();
         let removed = finished(older, latest, self.pages.now_unix_ms);
-        self.write(lease).await.map(|()| removed)
+        self.write(writer).await.map(|()| removed)
     }
 
-    async fn write(self, lease: &Lease) -> Result<(), Error> {
+    async fn write(self, writer: &Writer) -> Result<(), Error> {
         let Keys { latest: mut older, mut pages } = self;
         let mut leaving = older.len().saturating_sub(Schedule::KEYS_MAX);
         let list = loop {
@@ -117,12 +118,12 @@ impl<'a> Keys<'a> {
         };
         let latest = older.split_off(leaving);
         if !mutant!(OlderKeysAreDropped) {
-            pages.insert(lease, older).await?;
+            pages.insert(writer, older).await?;
         }
         let index = Index { format: FORMAT, pages: pages.count, seed: pages.seed, latest };
         let index = (list.is_some() || index.pages > 0).then(|| index.to_text());
-        pages.lock.stored(RecordKind::KeyIndex)?.write(lease, index).await?;
-        pages.lock.stored(RecordKind::KeyList)?.write(lease, list).await
+        pages.lock.stored(RecordKind::KeyIndex)?.write(writer, index).await?;
+        pages.lock.stored(RecordKind::KeyList)?.write(writer, list).await
     }
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::period_value::{Content, Stored};
 use super::{Error, Lock};
-use crate::Lease;
+use crate::engine::pending::record::Writer;
 
 const FORMAT: u32 = 1;
 /// Each write of a larger page adds a page. Pages split in turn, so this leaves room below the 64 KiB of a value.
@@ -64,35 +64,35 @@ impl<'a> Pages<'a> {
         Ok(keys.iter().any(|entry| entry.key == key && entry.counts_at(self.now_unix_ms)))
     }
 
-    pub(super) async fn insert(&mut self, lease: &Lease, mut entries: Vec<Entry>) -> Result<(), Error> {
+    pub(super) async fn insert(&mut self, writer: &Writer, mut entries: Vec<Entry>) -> Result<(), Error> {
         while let Some(first) = entries.first() {
-            let mut keys = self.page_with(&first.key, Some(lease)).await?;
+            let mut keys = self.page_with(&first.key, Some(writer)).await?;
             self.count = self.count.max(1);
             let index = self.index_of(&first.key);
             for entry in entries.extract_if(.., |entry| self.index_of(&entry.key) == index).take(ADDED_MAX) {
                 keys.retain(|known| known.key != entry.key);
                 keys.push(entry);
             }
-            if self.write(lease, index, keys).await? > CROWDED_BYTES {
-                self.split(lease).await?;
+            if self.write(writer, index, keys).await? > CROWDED_BYTES {
+                self.split(writer).await?;
             }
         }
         Ok(())
     }
 
-    pub(super) async fn remove(&mut self, lease: &Lease, key: &str) -> Result<Vec<Entry>, Error> {
-        let mut keys = self.page_with(key, Some(lease)).await?;
+    pub(super) async fn remove(&mut self, writer: &Writer, key: &str) -> Result<Vec<Entry>, Error> {
+        let mut keys = self.page_with(key, Some(writer)).await?;
         let removed: Vec<_> = keys.extract_if(.., |entry| entry.key == key).collect();
         if !removed.is_empty() {
-            self.write(lease, self.index_of(key), keys).await?;
+            self.write(writer, self.index_of(key), keys).await?;
         }
         Ok(removed)
     }
 
     /// Also removes expired keys, and the pages themselves if no key is left.
-    pub(super) async fn remove_until(&mut self, lease: &Lease, unix_ms: u64) -> Result<Vec<Entry>, Error> {
+    pub(super) async fn remove_until(&mut self, writer: &Writer, unix_ms: u64) -> Result<Vec<Entry>, Error> {
         let (mut removed, mut changed, mut is_empty) = (Vec::new(), Vec::new(), true);
-        for (index, mut keys) in (0..).zip(self.all(Some(lease)).await?) {
+        for (index, mut keys) in (0..).zip(self.all(Some(writer)).await?) {
             let before = removed.len();
             removed.extend(keys.extract_if(.., |entry| {
                 entry.requested_unix_ms <= unix_ms || !entry.counts_at(self.now_unix_ms)
@@ -105,10 +105,10 @@ impl<'a> Pages<'a> {
         if is_empty && self.count > 0 {
             // One more, which an interrupted split may have left.
             let pages = (0..=self.count).map(|index| self.stored(index)).collect::<Result<Vec<_>, _>>()?;
-            in_batches(pages.iter().map(|page| page.remove(lease)).collect()).await?;
+            in_batches(pages.iter().map(|page| page.remove(writer)).collect()).await?;
             self.count = 0;
         } else {
-            in_batches(changed.into_iter().map(|(index, keys)| self.write(lease, index, keys)).collect())
+            in_batches(changed.into_iter().map(|(index, keys)| self.write(writer, index, keys)).collect())
                 .await?;
         }
         Ok(removed)
@@ -128,7 +128,7 @@ impl<'a> Pages<'a> {
     }
 
     /// The keys of each page.
-    pub(super) async fn all(&mut self, writer: Option<&Lease>) -> Result<Vec<Vec<Entry>>, Error> {
+    pub(super) async fn all(&mut self, writer: Option<&Writer>) -> Result<Vec<Vec<Entry>>, Error> {
         let (mut all, mut read) = (Vec::new(), 0);
         while read < self.count {
             let pages =
@@ -146,7 +146,7 @@ impl<'a> Pages<'a> {
         Ok(all)
     }
 
-    async fn page_with(&mut self, key: &str, writer: Option<&Lease>) -> Result<Vec<Entry>, Error> {
+    async fn page_with(&mut self, key: &str, writer: Option<&Writer>) -> Result<Vec<Entry>, Error> {
         while self.count > 0 {
             let index = self.index_of(key);
             let page = self.read(index, writer).await?;
@@ -158,17 +158,17 @@ impl<'a> Pages<'a> {
         Ok(Vec::new())
     }
 
-    async fn split(&mut self, lease: &Lease) -> Result<(), Error> {
+    async fn split(&mut self, writer: &Writer) -> Result<(), Error> {
         let (old, new) = (self.count - (1 << self.count.ilog2()), self.count);
-        let page = self.read(old, Some(lease)).await?;
+        let page = self.read(old, Some(writer)).await?;
         if page.pages > self.count {
             self.count = page.pages;
             return Ok(());
         }
         self.count += 1;
         let (moved, kept) = page.keys.into_iter().partition(|entry| self.index_of(&entry.key) == new);
-        self.write(lease, new, moved).await?;
-        self.write(lease, old, kept).await.map(drop)
+        self.write(writer, new, moved).await?;
+        self.write(writer, old, kept).await.map(drop)
     }
 
     /// Part of the stored format: FNV-1a from the seed, mixed because its low bits are weak.
@@ -180,16 +180,16 @@ impl<'a> Pages<'a> {
         if hash & mask < self.count { hash & mask } else { hash & (mask >> 1) }
     }
 
-    async fn read(&self, index: u32, writer: Option<&Lease>) -> Result<Page, Error> {
+    async fn read(&self, index: u32, writer: Option<&Writer>) -> Result<Page, Error> {
         self.stored(index)?.read(writer).await
     }
 
     /// Returns the page's size in bytes.
-    async fn write(&self, lease: &Lease, index: u32, mut keys: Vec<Entry>) -> Result<usize, Error> {
+    async fn write(&self, writer: &Writer, index: u32, mut keys: Vec<Entry>) -> Result<usize, Error> {
         keys.retain(|entry| entry.counts_at(self.now_unix_ms));
         let text = Page { format: FORMAT, pages: self.count, keys }.to_text();
         let bytes = text.len();
-        self.stored(index)?.write(lease, Some(text)).await?;
+        self.stored(index)?.write(writer, Some(text)).await?;
         Ok(bytes)
     }
 

@@ -16,7 +16,7 @@ use super::period::millis;
 use super::period_pages::Entry;
 use super::period_value::Content;
 use super::{CalendarUnit, Error, Lock, Period, PeriodOffset, Schedule};
-use crate::Lease;
+use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 
 const FORMAT: u32 = 1;
@@ -175,13 +175,13 @@ impl Content for Record {
 impl Record {
     pub(super) async fn update<T: Send>(
         lock: &Lock,
-        lease: &Lease,
+        writer: &Writer,
         change: impl FnOnce(&mut Record) -> T + Send,
     ) -> Result<T, Error> {
         let stored = lock.stored(RecordKind::Periods)?;
-        let mut record: Record = stored.read(Some(lease)).await?;
+        let mut record: Record = stored.read(Some(writer)).await?;
         let output = change(&mut record);
-        stored.write(lease, record.into_text()).await.map(|()| output)
+        stored.write(writer, record.into_text()).await.map(|()| output)
     }
 
     pub(super) fn of_keys(keys: &[Entry]) -> Self {

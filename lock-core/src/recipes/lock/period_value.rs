@@ -4,14 +4,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Error, InvalidLock, Lock, names_of};
-use crate::engine::acquire::Waiting;
+use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 use crate::kit::names::Names;
-use crate::{BackendError, Effect, FencedStore, Lease, LeaseClient, LeaseName, Mode, Settings, Wait};
+use crate::{BackendError, Effect, FencedStore, LeaseClient, LeaseName, Mode};
 
 const KEY: &str = "done";
-/// How many more timeouts a valid lease waits out. Renewals may succeed where this request never does.
-const TIMEOUTS_MAX: u32 = 4;
 const OP: &str = "once_per";
 
 /// The JSON in a value. The default stands for a missing value.
@@ -50,13 +48,13 @@ impl Lock {
 }
 
 impl Stored<'_> {
-    /// A caller that will write passes its lease, so that no former holder writes between the read and the write.
-    pub(super) async fn read<T: Content>(&self, writer: Option<&Lease>) -> Result<T, Error> {
+    /// A caller that will write passes its [`Writer`], so that no former holder writes between the read and the write.
+    pub(super) async fn read<T: Content>(&self, writer: Option<&Writer>) -> Result<T, Error> {
         let get = || self.values.get(&self.name, KEY);
         let found = match writer {
-            Some(lease) => {
-                self.retrying(lease, || self.values.advance(&self.name, lease.token())).await?.accepted()?;
-                self.retrying(lease, get).await?
+            Some(writer) => {
+                self.retrying(writer, || self.values.advance(&self.name, writer.token)).await?.accepted()?;
+                self.retrying(writer, get).await?
             }
             None => self.client.bounded(OP, Effect::None, get()).await?,
         };
@@ -66,40 +64,27 @@ impl Stored<'_> {
     }
 
     /// `None` deletes the value. Its mark stays against a former holder, until garbage is collected.
-    pub(super) async fn write(&self, lease: &Lease, text: Option<Vec<u8>>) -> Result<(), Error> {
+    pub(super) async fn write(&self, writer: &Writer, text: Option<Vec<u8>>) -> Result<(), Error> {
         let write = || match &text {
-            Some(text) => self.values.put(&self.name, KEY, text, lease.token()),
-            None => self.values.purge(&self.name, lease.token()),
+            Some(text) => self.values.put(&self.name, KEY, text, writer.token),
+            None => self.values.purge(&self.name, writer.token),
         };
-        Ok(self.retrying(lease, write).await?.accepted()?)
+        Ok(self.retrying(writer, write).await?.accepted()?)
     }
 
     /// Deletes the value, and its high-water mark where the store can.
-    pub(super) async fn remove(&self, lease: &Lease) -> Result<(), Error> {
-        self.write(lease, None).await?;
+    pub(super) async fn remove(&self, writer: &Writer) -> Result<(), Error> {
+        self.write(writer, None).await?;
         // A mark that stays only takes space.
-        let _ = self.client.forget_at(&self.name, lease.token()).await;
+        let _ = self.client.forget_at(&self.name, writer.token).await;
         Ok(())
     }
 
-    /// Without its record a job would run again, so an outage is waited out: for one TTL, which a single timeout can
-    /// exceed, and longer while the lease is valid.
     async fn retrying<T: Send, F: Future<Output = Result<T, BackendError>> + Send>(
         &self,
-        lease: &Lease,
-        call: impl Fn() -> F + Send,
+        writer: &Writer,
+        request: impl Fn() -> F + Send + Sync,
     ) -> Result<T, BackendError> {
-        let (patient_until, longer) =
-            (self.client.now() + lease.ttl(), self.client.0.operation_timeout * TIMEOUTS_MAX);
-        let may_retry = || self.client.now() < patient_until || lease.check().is_ok();
-        let mut waiting =
-            Waiting::new(self.client, &Settings::new(), Some(Wait::AtMost(lease.ttl() + longer)));
-        loop {
-            let answer = call();
-            match self.client.bounded(OP, Effect::Unknown, answer).await {
-                Err(ref error) if may_retry() && waiting.retries(&self.name, error).await => {}
-                answer => return answer,
-            }
-        }
+        writer.send((OP, &self.name), || self.client.bounded(OP, Effect::Unknown, request())).await
     }
 }

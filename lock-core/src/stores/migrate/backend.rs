@@ -410,6 +410,7 @@ fn profile(source: &Profile, target: &Profile) -> Profile {
     };
     profile.expiry = if source.expiry == target.expiry { source.expiry } else { Expiry::Mixed };
     profile.expiry_lag = source.expiry_lag.max(target.expiry_lag);
+    profile.restarts_ttls = source.restarts_ttls || target.restarts_ttls;
     profile
 }
 

@@ -226,8 +226,6 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
 
 /// A waiter polls again before a holder who left and wants to return has yielded for long enough.
 const PAUSE_MAX: Duration = Duration::from_millis(80);
-/// A client that closes waits so long for readmissions and for writes to slow nodes: all clients may be short-lived.
-const CLOSE_AWAITS: Duration = Duration::from_millis(300);
 
 #[async_trait]
 impl LeaseBackend for QuorumBackend {
@@ -283,13 +281,14 @@ impl LeaseBackend for QuorumBackend {
             fenced: keeps_values.then_some(self as _),
             movable: keeps_values.then_some(self as _),
             audit: self.nodes.keeps_audit_log().then_some(self as _),
+            pending: Some(&self.nodes.pending),
             ..Facets::default()
         }
     }
 
     async fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        self.nodes.context.timeout(CLOSE_AWAITS, self.nodes.running.closed()).await;
+        self.nodes.pending.await_replicas(&self.nodes.context).await;
         join_all(self.nodes.stores.iter().map(|store| store.close())).await;
     }
 }

@@ -275,10 +275,10 @@ impl Nodes {
             return Err(error(ErrorKind::ConfigInvalid, message));
         }
         let said = self.ask_each(1, |nodes, node| {
-            let (name, bytes, running) = (name.clone(), Arc::clone(&bytes), nodes.running.subscribe());
+            let (name, bytes, ticket) = (name.clone(), Arc::clone(&bytes), nodes.replica_write(name));
             async move {
                 // A slow node's copy is the only one left if the majority restarts from snapshots.
-                let _running = running;
+                let _ticket = ticket;
                 nodes.as_member(node, nodes.replica(node, &name)?.save(round, &bytes)).await
             }
         });

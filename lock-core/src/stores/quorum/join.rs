@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-use tokio::sync::watch;
 
 use super::decide::{Membership, majority, membership, remembers};
 use super::examine::{NODE_OUT, NOT_PINNED};
@@ -62,8 +61,8 @@ pub(super) async fn join(
     let (quarantine, restarts) =
         (Quarantine::new(stores.len(), max_ttl, margin), Restarts::new(stores.len()));
     let checked_ids = identity::CheckedIds::new(vec![None; stores.len()]);
-    let running = watch::Sender::new(());
-    let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts, checked_ids, running });
+    let pending = Arc::default();
+    let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts, checked_ids, pending });
     let (mut findings, mut has_readmitted) = (Vec::new(), false);
     let mut names = PROBED;
     fastrand::shuffle(&mut names);

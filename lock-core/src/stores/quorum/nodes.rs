@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
-use tokio::sync::watch;
 
 use super::ballot::Ballot;
 use super::decide::{Countdown, majority, remembers};
@@ -17,9 +16,10 @@ use super::identity::CheckedIds;
 use super::quarantine::Quarantine;
 use super::restart::Restarts;
 use super::{movable, view};
+use crate::types::pending::{PendingWrites, Ticket};
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, Inspection,
-    LeaseBackend, LeaseName, ReleaseRequest, Released, RenewAnswer, Renewal, Token, deadline,
+    LeaseBackend, LeaseName, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WriteKind, deadline,
 };
 
 /// Where it is worth to know what all say, those who are late are awaited so long after a majority, or as long as that
@@ -44,8 +44,8 @@ pub(super) struct Nodes {
     pub(super) quarantine: Quarantine,
     pub(super) restarts: Restarts,
     pub(super) checked_ids: CheckedIds,
-    /// Each readmission under way has a receiver, and so has each write of fenced values to a node.
-    pub(super) running: watch::Sender<()>,
+    /// Lists each readmission and each write of fenced values to a node, beside the client's own writes.
+    pub(super) pending: Arc<PendingWrites>,
 }
 
 /// Answers in the order in which they come, with the node's place.
@@ -82,6 +82,12 @@ impl<T> Answers<T> {
 pub(super) type Said<T> = Vec<Option<Result<T, BackendError>>>;
 
 impl Nodes {
+    /// Lists a write that may outlast its caller. All clients may be short-lived, so their exit gives it a moment.
+    pub(super) fn replica_write(&self, name: &LeaseName) -> Ticket {
+        let now = self.context.now();
+        self.pending.add(WriteKind::Replica, name, now, now)
+    }
+
     /// Asks every node, and waits for a majority of answers that are no errors; then for the others, as long as
     /// `stragglers` of the time until then.
     pub(super) async fn ask_all<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>

@@ -95,11 +95,11 @@ impl Nodes {
         if !self.context.may_create() || !self.quarantine.is_due(node, self.context.now()) {
             return;
         }
-        let (nodes, running) = (Arc::clone(self), self.running.subscribe());
+        let (nodes, ticket) = (Arc::clone(self), reserved(RECORD).map(|name| self.replica_write(&name)));
         self.context.io().spawn(async move {
             let again = nodes.readmit(node).await.unwrap_or(AGAIN);
             nodes.quarantine.look_at(node, nodes.context.now() + again);
-            drop(running);
+            drop(ticket);
         });
     }
 
