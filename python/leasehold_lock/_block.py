@@ -11,7 +11,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
-from . import _native
+from . import _native, _stopping
 from ._errors import Lost
 from ._lease import Lease
 from ._wait import LoopBell, await_call, loop_bell, wait
@@ -104,6 +104,7 @@ class Block:
         # Interrupted work may still have requests in flight, so `lock_delay` applies.
         if error is not None and not isinstance(error, Exception):
             self.held.mark_cut_off()
+            _stopping.note(error)
         return was_open and not self.held.is_inherited()
 
     @contextmanager

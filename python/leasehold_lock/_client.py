@@ -15,12 +15,15 @@ from ._errors import ConfigError
 from ._lease import Duration
 from ._lock import Election, Lock, Request
 from ._once import OnceFor, OncePer, decorate
+from ._stopping import flush_timeout
 from ._wait import await_call, forward_warnings, wait
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
+# Clients that were collected before their writes had finished. The exit waits for them too.
+_discarded: list[_native.Client] = []
 
 
 class Options(TypedDict, total=False):
@@ -89,10 +92,19 @@ class Client:
         """The async form of `get`."""
         return await await_call(partial(self._own().get, name, key))
 
-    def close(self) -> None:
-        """Disconnects until the next use. Leases that are still held are lost."""
+    def close(self, timeout: Duration | None = None) -> None:
+        """Disconnects until the next use. Leases that are still held are lost.
+
+        It first waits for records and releases that an outage has delayed; `timeout` cuts that short.
+        """
         if self._inner.is_used():
-            wait(partial(self._inner.flush, True))
+            wait(partial(self._inner.flush, True, flush_timeout() if timeout is None else timeout))
+
+    def __del__(self) -> None:
+        # `__init__` may have failed.
+        if hasattr(self, "_inner"):
+            kept = [*_discarded, self._inner]
+            _discarded[:] = [inner for inner in kept if inner.has_pending_writes()]
 
     def __repr__(self) -> str:
         return f"<Client {self._inner}>"
@@ -115,7 +127,7 @@ def _release_at_exit() -> None:
             open_blocks.discard(block)
             block.held.mark_cut_off()
             block.held.abandon()
-    for client in list(_clients):
-        if client._inner.is_used():
-            wait(partial(client._inner.flush, False))
+    for inner in [*(client._inner for client in list(_clients)), *_discarded]:
+        if inner.is_used():
+            wait(partial(inner.flush, False, flush_timeout()))
     forward_warnings()

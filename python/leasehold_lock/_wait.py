@@ -9,7 +9,7 @@ import weakref
 from collections.abc import Callable
 from typing import TypeVar
 
-from . import _native
+from . import _native, _stopping
 
 T = TypeVar("T")
 
@@ -54,6 +54,9 @@ def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
             forward_warnings()
             if call.id in bell.take():
                 return call.result()
+    except KeyboardInterrupt as error:
+        _stopping.note(error)
+        raise
     finally:
         call.cancel()
         _awaited.discard(call.id)

@@ -5,18 +5,16 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use leasehold::{BackendContext, FencedStore, LeaseClient, Registry, StoreUrl, Watchdog};
+use leasehold::{
+    BackendContext, FencedStore, LeaseClient, PendingWrite, Registry, StoreUrl, Watchdog, WriteKind,
+};
 use pyo3::prelude::*;
-use tokio::sync::watch;
 
 use crate::call::{Bell, Call, unwound};
 use crate::failure::{Failure, Fallible, failure};
 use crate::lease::{self, Granted, Lease};
 use crate::options::{self, Job, Options};
 use crate::process::{Own, locked};
-
-/// How long closing and exiting wait for releases in the background.
-const CLEANUP_LIMIT: Duration = Duration::from_secs(2);
 
 /// Concurrent callers share one attempt, and so one timeout.
 type Connecting = Shared<BoxFuture<'static, Fallible<LeaseClient>>>;
@@ -26,8 +24,6 @@ type Connecting = Shared<BoxFuture<'static, Fallible<LeaseClient>>>;
 pub(crate) struct Client {
     url: StoreUrl,
     connection: Own<Mutex<Option<(BackendContext, Connecting)>>>,
-    /// Each release under way has a receiver.
-    releases: Own<watch::Sender<()>>,
 }
 
 impl Client {
@@ -58,7 +54,7 @@ impl Client {
     fn new(url: &Bound<'_, PyAny>) -> Fallible<Self> {
         let url = Registry::default().parse(&options::text(url, "a store's URL")?);
         let url = url.map_err(|error| Failure::Config(error.to_string()))?;
-        Ok(Client { url, connection: Own::new(Mutex::default()), releases: Own::new(watch::Sender::new(())) })
+        Ok(Client { url, connection: Own::new(Mutex::default()) })
     }
 
     fn is_inherited(&self) -> bool {
@@ -83,7 +79,7 @@ impl Client {
         enclosing: Vec<PyRef<'_, Lease>>,
         bell: &Bell,
     ) -> Fallible<Call> {
-        let ((context, connecting), releases) = (self.connection()?, self.releases.get()?.clone());
+        let (context, connecting) = self.connection()?;
         let (options, job, own) = (options.clone(), job.cloned(), context.clone());
         let enclosing = enclosing.iter().filter_map(|lease| lease.slot()).collect();
         let acquire = async move {
@@ -94,7 +90,7 @@ impl Client {
                 None if options.is_election => options.election(&client).campaign().await?,
                 None => options.lock(&client).acquire().await?,
             };
-            Ok(Lease::new(Granted { lease, job, client, releases }, &options, own))
+            Ok(Lease::new(Granted { lease, job, client }, &options, own))
         };
         Call::start(&context, bell, lease::under(enclosing, Box::pin(acquire)))
     }
@@ -117,22 +113,40 @@ impl Client {
         })
     }
 
-    /// Waits for releases in the background. With `and_close`, the next call connects again.
-    fn flush(&self, and_close: bool, bell: &Bell) -> Fallible<Call> {
+    /// Whether a record or a release is still being sent.
+    fn has_pending_writes(&self) -> bool {
+        let connection = self.connection.get().ok().and_then(|connection| locked(connection).clone());
+        let client = connection.and_then(|(_, connecting)| connecting.peek()?.clone().ok());
+        client.is_some_and(|client| client.pending_writes().iter().any(is_awaited))
+    }
+
+    /// Waits for the pending writes, as long as `timeout` allows. With `and_close`, the next call connects again.
+    fn flush(&self, and_close: bool, timeout: Option<&Bound<'_, PyAny>>, bell: &Bell) -> Fallible<Call> {
+        let limit = timeout.map_or(Ok(Duration::MAX), |timeout| options::duration(timeout, "timeout"))?;
         let mut connection = locked(self.connection.get()?);
         let used = if and_close { connection.take() } else { connection.clone() };
-        let (context, connecting) = used.ok_or_else(|| Failure::Other("it is already closed".into()))?;
-        let (releases, own) = (self.releases.get()?.clone(), context.clone());
-        Call::start(&context, bell, async move {
-            own.timeout(LeaseClient::OPERATION_TIMEOUT, releases.closed()).await;
-            if and_close && let Ok(client) = connecting.clone().await {
-                client.shutdown(CLEANUP_LIMIT).await;
-            } else if let Some(Ok(client)) = connecting.peek() {
-                client.await_cleanups(CLEANUP_LIMIT).await;
+        // Another thread may have closed it since the caller looked.
+        let connecting = used.map(|(_, connecting)| connecting);
+        Call::start(&Watchdog::global().map_err(failure)?.context(), bell, async move {
+            let client = match connecting {
+                Some(connecting) if and_close => connecting.await.ok(),
+                connecting => connecting.and_then(|connecting| connecting.peek()?.clone().ok()),
+            };
+            let Some(client) = client else { return Ok(()) };
+            let left = client.flush(limit).await;
+            if and_close {
+                client.shutdown(Duration::ZERO).await;
+            } else if let Some(first) = left.iter().find(|write| is_awaited(write)) {
+                let pending = left.iter().filter(|write| is_awaited(write)).count();
+                tracing::warn!(target: "leasehold::python", pending, "exiting without {first}");
             }
             Ok(())
         })
     }
+}
+
+fn is_awaited(write: &PendingWrite) -> bool {
+    matches!(write.kind, WriteKind::Record | WriteKind::Release)
 }
 
 pub(crate) fn fenced_values(client: &LeaseClient) -> Fallible<&dyn FencedStore> {

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use futures_util::FutureExt;
-use leasehold::{BackendContext, Error, Fenced, LeaseClient, LeaseState, OncePer};
+use futures_util::{FutureExt, TryFutureExt};
+use leasehold::{BackendContext, Fenced, LeaseClient, LeaseState, OncePer};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tokio::sync::watch;
@@ -22,7 +22,6 @@ pub(crate) struct Granted {
     pub(crate) lease: leasehold::Lease,
     pub(crate) job: Option<OncePer>,
     pub(crate) client: LeaseClient,
-    pub(crate) releases: watch::Sender<()>,
 }
 
 /// Dropping it releases the lease in the background.
@@ -139,19 +138,12 @@ impl Lease {
     /// Releases the lease, and fails if it did not last. If the work `has_succeeded`, it first records a job's period.
     fn complete(&self, has_succeeded: bool, bell: &Bell) -> Fallible<Call> {
         let held = self.held.get()?;
-        let Granted { lease, job, releases, .. } = locked(&held.slot).take().ok_or_else(released)?;
-        let counted = releases.subscribe();
-        // A task of its own, which outlives a cancelled call: without its record, a finished job would run again.
-        let task = held.context.io().spawn(async move {
-            let recorded = match job.filter(|_| has_succeeded) {
-                Some(job) => job.finish(&lease).await,
-                None => Ok(()),
-            };
-            let completed = lease.complete().await.map_err(Error::from);
-            drop(counted);
-            completed.and(recorded)
-        });
-        Call::start(&held.context, bell, async { Ok(task.await.map_err(|e| Error::Other(e.into()))??) })
+        let Granted { lease, job, .. } = locked(&held.slot).take().ok_or_else(released)?;
+        // Both continue as pending writes if the call is cancelled.
+        match job.filter(|_| has_succeeded) {
+            Some(job) => Call::start(&held.context, bell, job.complete(lease).map_err(failure)),
+            None => Call::start(&held.context, bell, lease.complete().map_err(failure)),
+        }
     }
 
     /// Releases the lease in the background, if it is still held.
