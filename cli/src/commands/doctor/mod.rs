@@ -14,6 +14,7 @@
 //! * A probe's outcome is unknown: the client cleans up behind it, and the grant ends within the ttl of the probe.
 
 mod growth;
+mod survival;
 mod trips;
 
 use std::time::Duration;
@@ -243,6 +244,9 @@ impl Examination {
             text.push_str(&format!("  round trips: {trips}\n"));
             if let Some(plan) = trips.plan_in_words() {
                 text.push_str(&format!("  plan: {plan}\n"));
+            }
+            if let Some(outage) = trips.outage_in_words() {
+                text.push_str(&format!("  outages: {outage}\n"));
             }
         }
         shortened(&text)

@@ -11,6 +11,7 @@ use leasehold::{
 };
 use serde_json::{Value, json};
 
+use super::survival::outage_survived;
 use crate::output::duration::show;
 use crate::output::known;
 use crate::output::show::millis;
@@ -107,7 +108,17 @@ impl Trips {
         ))
     }
 
-    /// And for machines.
+    /// What the ttl survives, in words.
+    pub(super) fn outage_in_words(&self) -> Option<String> {
+        let (ttl, plan) = self.plan?;
+        Some(format!(
+            "a job with a ttl of {} survives {} without the store; use three times your longest failover",
+            show(ttl),
+            show(outage_survived(ttl, &plan))
+        ))
+    }
+
+    /// The plan for machines.
     pub(super) fn plan_json(&self) -> Option<Value> {
         let (ttl, plan) = self.plan?;
         Some(json!({
@@ -118,6 +129,7 @@ impl Trips {
             "validity_ms": millis(plan.validity),
             "round_trip_ms": millis(plan.round_trip),
             "lag_ms": millis(plan.lag),
+            "outage_survived_ms": millis(outage_survived(ttl, &plan)),
         }))
     }
 
