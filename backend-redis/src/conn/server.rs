@@ -136,11 +136,10 @@ impl Server {
         }
         if self.role != "master" {
             let message = "this server is a replica, which may not be written to: connect to the primary";
-            let kind = match look {
-                Look::First { .. } => ErrorKind::ConfigInvalid,
-                Look::Later { .. } | Look::Renewals => ErrorKind::Unavailable,
-            };
-            return Err(refused(op, kind, message));
+            return Err(match look {
+                Look::First { .. } => refused(op, ErrorKind::ConfigInvalid, message).with_replica(),
+                Look::Later { .. } | Look::Renewals => refused(op, ErrorKind::Unavailable, message),
+            });
         }
         let (Look::First { allow_eviction } | Look::Later { allow_eviction }) = look else { return Ok(()) };
         if !allow_eviction && self.hides_info && self.policy.is_empty() {

@@ -7,5 +7,5 @@ use crate::output::exit::Ending;
 
 pub(crate) fn run(target: Target<'_>, args: RunArgs, behind: Option<Behind>) -> Ending {
     let args = RunArgs { is_election: true, metrics_election: true, ..args };
-    crate::job::run(target.store, target.op_timeout, args, behind)
+    crate::job::run(target, args, behind)
 }

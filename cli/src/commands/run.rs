@@ -6,5 +6,5 @@ use crate::job::behind::Behind;
 use crate::output::exit::Ending;
 
 pub(crate) fn run(target: Target<'_>, args: RunArgs, behind: Option<Behind>) -> Ending {
-    crate::job::run(target.store, target.op_timeout, args, behind)
+    crate::job::run(target, args, behind)
 }

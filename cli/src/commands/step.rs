@@ -12,20 +12,27 @@ use std::ffi::OsString;
 use std::io::{ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
+use std::pin::pin;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use clap::Args;
-use leasehold::{LeaseName, StepError, StepLog, Token};
+use leasehold::{LeaseClient, LeaseName, Settings, StepError, StepLog, Token};
 use sha2::{Digest, Sha256};
 
-use crate::context::connect::{Patience, Target};
+use crate::context::connect::{self, Patience, Target};
 use crate::context::job_env::token_of_job;
+use crate::context::outage::{self, Outage};
 use crate::context::step_log::{JOB_VAR, failed};
+use crate::context::step_spool::Spool;
 use crate::context::values::{fenced_name, token};
 use crate::output::exit::{Ending, Exit, Failure};
-use crate::output::report::write_line;
+use crate::output::report::{Reporter, write_line};
 use crate::output::show::held;
 use crate::output::stdout::print;
+
+/// A record that takes longer is also left in the spool.
+const SPOOL_AFTER: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Args)]
 pub(crate) struct StepArgs {
@@ -59,15 +66,14 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
         ))
     })?;
     let store = target.resolve()?;
-    let runtime = crate::context::connect::runtime()?;
-    let watchdog = crate::context::connect::watchdog()?;
-    let client = runtime.block_on(crate::context::connect::client(
-        &store,
-        &watchdog,
-        target.op_timeout,
-        Patience::Retry,
-    ))?;
-    let opened = runtime.block_on(async {
+    let runtime = connect::runtime()?;
+    let watchdog = connect::watchdog()?;
+    let (spool, reporter) = (Spool::of_job(name, token), Reporter::new(args.quiet, false, false));
+    let connect = || connect::client(&store, &watchdog, target.op_timeout, Patience::Retry);
+    // The run around this step has reached the store with these permissions, so a failure is no mistake in the setup.
+    let is_patient = spool.is_some() && target.store.is_none() && !target.is_timeout_given;
+    let client = runtime.block_on(through_outage(is_patient, reporter, connect))?;
+    let opened = runtime.block_on(through_outage(is_patient, reporter, || async {
         let inspection = client.inspect(name).await?;
         if !crate::context::admin::is_held_with(&inspection, token) {
             let now = held(&inspection);
@@ -80,10 +86,13 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
         let log = StepLog::open(&client, name, token, &job).await.map_err(failed)?;
         let recorded = log.result(&args.key).await.map_err(failed)?;
         Ok((log, recorded))
-    });
+    }));
     let command = hash(token, &args.argv);
     let record = |log: &StepLog, output: &[u8]| {
-        let recorded = runtime.block_on(log.record(&args.key, &[command.as_bytes(), b"\n", output].concat()));
+        let result = [command.as_bytes(), b"\n", output].concat();
+        let recording = spooled(spool.as_ref(), log, &args.key, &result);
+        let recorded =
+            runtime.block_on(outage::reporting(&client, reporter, limited(target, &client, recording)));
         if let Err(StepError::Stale(stale)) = &recorded {
             crate::context::history::refused(name, stale, "the log of its steps");
         }
@@ -115,13 +124,66 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
         }),
         Err(failure) => Err(failure),
     };
-    runtime.block_on(crate::context::connect::finish(
-        &client,
-        &watchdog,
-        crate::context::connect::CLEAN_UP_LIMIT,
-    ));
+    runtime.block_on(connect::finish(&client, &watchdog, connect::CLEAN_UP_LIMIT));
     runtime.shutdown_background();
     ending
+}
+
+/// Repeats `call` during a failover, if the step `is_patient`. The run around it stops the step if the lease does not last.
+async fn through_outage<T, F: Future<Output = Result<T, Failure>>>(
+    is_patient: bool,
+    reporter: Reporter,
+    call: impl Fn() -> F,
+) -> Result<T, Failure> {
+    let mut outage = Outage::new();
+    loop {
+        let failure = match call().await {
+            Err(failure) if is_patient => failure,
+            result => return result,
+        };
+        if !(outage.is_outlasted(&failure)
+            || outage.may_be_demotion(&failure)
+            || outage.may_be_rotation(&failure))
+        {
+            return Err(failure);
+        }
+        if outage.is_new() {
+            reporter.warn(
+                "warning",
+                serde_json::json!({}),
+                format_args!("waiting for a connection: {}", failure.message),
+            );
+        }
+        tokio::time::sleep(outage.next_pause(&failure)).await;
+    }
+}
+
+/// Records a step. If that is slow, the run around the step can finish it, in case this process is stopped first.
+async fn spooled(spool: Option<&Spool>, log: &StepLog, key: &str, result: &[u8]) -> Result<(), StepError> {
+    let mut recording = pin!(log.record(key, result));
+    let Some(spool) = spool else { return recording.await };
+    if let Ok(recorded) = tokio::time::timeout(SPOOL_AFTER, &mut recording).await {
+        return recorded;
+    }
+    let (key, value) = log.entry(key, result)?;
+    spool.set(&key, Some(&value));
+    recording.await.inspect(|()| spool.set(&key, None))
+}
+
+/// Ends the wait for a failing record at a given `--op-timeout`, though not before the default TTL.
+async fn limited(
+    target: Target<'_>,
+    client: &LeaseClient,
+    recording: impl Future<Output = Result<(), StepError>>,
+) -> Result<(), StepError> {
+    let given_up = async {
+        tokio::time::sleep(target.op_timeout.max(Settings::TTL)).await;
+        outage::record_fails(client).await
+    };
+    tokio::select! {
+        recorded = recording => recorded,
+        error = given_up, if target.is_timeout_given => Err(error.into()),
+    }
 }
 
 /// Runs the command of the step. What it printed is handed on, and kept only where that was asked for.

@@ -2,7 +2,7 @@
 
 use leasehold::{LeaseClient, StepError, StepLog};
 
-use crate::output::exit::{Exit, Failure, of_kind};
+use crate::output::exit::{Exit, Failure};
 use crate::output::text::quoted;
 
 /// What `leasehold run --steps` tells its command.
@@ -13,23 +13,11 @@ pub(crate) async fn verify(client: &LeaseClient, lease: &leasehold::Lease, job: 
     StepLog::verify(client, lease.name(), lease.token(), job).await.map_err(failed)
 }
 
-/// Deletes the log of a job that has succeeded.
-pub(crate) async fn finish(client: &LeaseClient, lease: &leasehold::Lease, job: &str) -> Result<(), Failure> {
-    let deleted = StepLog::delete(client, lease.name(), lease.token(), job).await;
-    deleted.map_err(|e| {
-        Failure::new(
-            Exit::Internal,
-            format_args!("the command succeeded, and the log of its steps could not be deleted ({e}): the next run of the job {job:?} skips them. Run it once with `true` as its command"),
-        )
-    })
-}
-
 pub(crate) fn failed(error: StepError) -> Failure {
     let exit = match &error {
         StepError::Stale(_) | StepError::Over(_) => Exit::Lost,
         StepError::KeyTaken(_) | StepError::BadKey(_) | StepError::NotExclusive { .. } => Exit::Usage,
         StepError::OtherJob { .. } => Exit::Config,
-        StepError::Backend(e) => of_kind(e.kind()),
         _ => Exit::Internal,
     };
     match &error {
@@ -42,6 +30,7 @@ pub(crate) fn failed(error: StepError) -> Failure {
                 quoted(name.as_str())
             ),
         ),
+        StepError::Backend(e) => Failure::of_store(e, e),
         _ => Failure::new(exit, error),
     }
 }

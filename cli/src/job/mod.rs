@@ -16,11 +16,12 @@
 //!
 //! What can go wrong, and where it is handled:
 //! * Watchdog or guardian cannot start: the lease is released, the command never started (70).
-//! * The store does not answer: 69 within the operation timeout, however long the wait may be.
+//! * The store does not answer: 69 within the operation timeout, unless the run waits through outages (`wrapper::admit`).
 //! * The lease is lost: the tree is dead before the deadline (`wrapper::supervise`); 76 whatever the
 //!   command's own code is.
 //! * The guardian hangs: the wrapper stops the command in time (76). Somebody kills it: so too, and that is a failure (70).
-//! * The release fails or nobody knows: a warning; the code stays the command's.
+//! * The store is away when the command ends: its record and the release are retried (`wrapper::finish`). A record that is
+//!   given up is a failure (70). A release that is given up is a warning; the code stays the command's.
 //! * Processes of the command are known to be left: the lease is not released, since they run under
 //!   it; it ends by its ttl. A command that succeeded ends with 70 then.
 //! * `/proc` does not show this process: refused before the store is asked for anything (70).
@@ -34,11 +35,10 @@ mod protocol;
 mod words;
 mod wrapper;
 
-use std::time::Duration;
-
 use rustix::process::Pid;
 use serde_json::json;
 
+use crate::context::connect::Target;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::{Reporter, Weight};
 use args::RunArgs;
@@ -47,26 +47,21 @@ use process::caller::Caller;
 use process::signals::Signals;
 use wrapper::behind::Behind;
 use wrapper::parent::Parent;
-use wrapper::plan::StopPlan;
+pub(crate) use wrapper::plan::StopPlan;
 use wrapper::progress::Progress;
 use wrapper::systemd::Systemd;
 use wrapper::{Senses, Wrapper, acquire, elect, job};
 pub(crate) use wrapper::{behind, deadline};
 
 /// Runs the command and tells how the program is to end.
-pub(crate) fn run(
-    store: Option<&str>,
-    op_timeout: Duration,
-    args: RunArgs,
-    behind: Option<Behind>,
-) -> Ending {
+pub(crate) fn run(target: Target<'_>, args: RunArgs, behind: Option<Behind>) -> Ending {
     let reporter = Reporter::new(args.quiet, args.verbose > 0, args.json);
     if behind.is_none() && front::is_on_terminal() {
         // The wrapper behind it says all there is to say.
         return front::run(&job::argv(&args)).unwrap_or_else(|failure| told(failure, reporter));
     }
     let is_shell_line = args.argv.first().is_some_and(|word| word.as_encoded_bytes().contains(&b' '));
-    let ending = run_or_fail(store, op_timeout, args, reporter, behind).unwrap_or_else(|mut failure| {
+    let ending = run_or_fail(target, args, reporter, behind).unwrap_or_else(|mut failure| {
         if is_shell_line && failure.ending == Exit::NotFound.into() {
             failure.message.push_str(". To run a shell command line, use -c 'COMMAND'");
         }
@@ -103,8 +98,7 @@ fn told(failure: Failure, reporter: Reporter) -> Ending {
 }
 
 fn run_or_fail(
-    store: Option<&str>,
-    op_timeout: Duration,
+    Target { store, op_timeout, is_timeout_given }: Target<'_>,
     args: RunArgs,
     reporter: Reporter,
     behind: Option<Behind>,
@@ -161,6 +155,8 @@ fn run_or_fail(
             observers,
             systemd,
             op_timeout,
+            is_timeout_given,
+            refused_at: std::sync::Mutex::default(),
             period,
         };
         let ending = wrapper.run(&store, settings).await;

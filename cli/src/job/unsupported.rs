@@ -5,21 +5,15 @@
 
 pub(crate) mod args;
 
-use std::time::Duration;
-
 use serde_json::json;
 
+use crate::context::connect::Target;
 use crate::output::exit::{Ending, Exit};
 use crate::output::report::{Reporter, Weight};
 use args::RunArgs;
 
 /// Refuses before the store is contacted.
-pub(crate) fn run(
-    _store: Option<&str>,
-    _op_timeout: Duration,
-    args: RunArgs,
-    _: Option<behind::Behind>,
-) -> Ending {
+pub(crate) fn run(_: Target<'_>, args: RunArgs, _: Option<behind::Behind>) -> Ending {
     let command = if args.is_election { "elect" } else { "run" };
     let message = format!(
         "`leasehold {command}` needs Linux: this system cannot guarantee that the command's processes stop before the lease ends. Nothing was started. Run it in a Linux container, or use the library"

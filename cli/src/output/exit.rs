@@ -184,6 +184,8 @@ pub(crate) struct Failure {
     pub(crate) is_connection_limit: bool,
     /// The store may return.
     pub(crate) is_outage: bool,
+    /// The first connection has reached a replica, which may be the primary of a moment ago.
+    pub(crate) is_replica: bool,
 }
 
 impl Failure {
@@ -193,6 +195,7 @@ impl Failure {
             message: crate::output::excerpt::shortened(&message.to_string()),
             is_connection_limit: false,
             is_outage: false,
+            is_replica: false,
         }
     }
 
@@ -200,6 +203,7 @@ impl Failure {
         Failure {
             is_connection_limit: error.is_connection_limit(),
             is_outage: error.is_outage(),
+            is_replica: error.is_replica(),
             ..Self::new(of_kind(error.kind()), message)
         }
     }

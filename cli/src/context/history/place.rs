@@ -8,7 +8,7 @@ use leasehold::{LeaseClient, LeaseName, Stale};
 
 use crate::context::config::Surroundings;
 use crate::context::connect::Target;
-use crate::output::exit::{Failure, of_kind};
+use crate::output::exit::Failure;
 
 /// The variable that names the place.
 pub(crate) const HISTORY_VAR: &str = "LEASEHOLD_HISTORY";
@@ -58,7 +58,7 @@ impl Place {
                 }
                 Err(e) => {
                     let message = format!("the store's history cannot be written: {e}; nothing was acquired");
-                    return Err(Failure::new(of_kind(e.kind()), message));
+                    return Err(Failure::of_store(&e, message));
                 }
             },
         };

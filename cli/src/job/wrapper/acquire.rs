@@ -2,7 +2,9 @@
 
 use std::time::Instant;
 
-use leasehold::{AcquireError, Error, HolderInfo, Lease, LeaseClient, Settings, SettingsError, Watchdog};
+use leasehold::{
+    AcquireError, Error, FormerHolder, HolderInfo, Lease, LeaseClient, Settings, SettingsError, Watchdog,
+};
 use serde_json::json;
 use std::time::Duration;
 
@@ -113,11 +115,12 @@ impl Wrapper<'_> {
         watchdog: &Watchdog,
         settings: &Settings,
         waited: &mut Duration,
+        former: Option<&FormerHolder>,
     ) -> Result<Lease, Failure> {
         let context = watchdog.context();
         let asked_at = context.now();
         let acquiring =
-            async |waited| self.unless_interrupted(self.acquire(client, settings, waited)).await?;
+            async |waited| self.unless_interrupted(self.acquire(client, settings, waited, former)).await?;
         let lease = self.when_admitted(waited, acquiring).await?;
         self.reporter.say(
             Weight::Detail,
@@ -236,12 +239,6 @@ impl Wrapper<'_> {
         failure
     }
 
-    /// Whether an outage may take the whole wait, rather than one operation timeout. A plain `run` waits indefinitely, so it
-    /// has to report a store that is gone.
-    pub(super) fn waits_through_outages(&self) -> bool {
-        self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.op_timeout)
-    }
-
     /// How long to wait for the name.
     pub(super) fn wait(&self) -> Duration {
         match self.args.wait {
@@ -256,6 +253,7 @@ impl Wrapper<'_> {
         client: &LeaseClient,
         settings: &Settings,
         waited: Duration,
+        former: Option<&FormerHolder>,
     ) -> Result<Lease, Failure> {
         let name = &self.args.name;
         let (lock, wait) = (self.lock(client, settings), self.wait());
@@ -273,6 +271,8 @@ impl Wrapper<'_> {
             let (refusals, ahead) = tokio::sync::watch::channel(0);
             let observe = |seen: &leasehold::Contention| {
                 refusals.send_replace(seen.largest_ahead);
+                self.note_refusal();
+                former.inspect(|former| former.refused(seen));
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {
                     told = Some(holder);
@@ -336,12 +336,14 @@ impl Wrapper<'_> {
 }
 
 fn interrupted(signal: i32) -> Failure {
+    super::stop::request();
     let name = crate::job::args::signal_name(signal);
     Failure::new(Ending::Interrupted(signal), format_args!("{name}: nothing was started"))
 }
 
 /// As a hang-up would have it, which is what the end of a parent is.
 fn parent_gone() -> Failure {
+    super::stop::request();
     Failure::new(
         Ending::Interrupted(signal_hook::consts::SIGHUP),
         "the process that started leasehold has ended (--die-with-parent): nothing was started",

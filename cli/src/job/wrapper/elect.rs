@@ -1,11 +1,9 @@
 //! `leasehold elect`: a run that campaigns again when it loses its lease, or gives it up for a revocation.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use leasehold::{Lease, LeaseClient, Settings, Watchdog};
 use serde_json::json;
-use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
 
 use super::Wrapper;
 use super::outcome::Outcome;
@@ -17,16 +15,6 @@ use crate::output::report::Weight;
 /// How long a leader that was asked to step down leaves the free name to others. A candidate that polls needs a second.
 const STAND_BACK: Duration = Duration::from_secs(2);
 const STAND_BACK_POLL: Duration = Duration::from_millis(200);
-
-static IS_SHUTTING_DOWN: AtomicBool = AtomicBool::new(false);
-
-/// Notes a signal for the command. A leader that loses its lease while it shuts down must not start again. SIGHUP does
-/// not count, because daemons reload on it.
-pub(super) fn note(signal: i32) {
-    if matches!(signal, SIGINT | SIGQUIT | SIGTERM) {
-        IS_SHUTTING_DOWN.store(true, Ordering::Relaxed);
-    }
-}
 
 /// Rejects the options of `run` that would allow two leaders, or none.
 pub(crate) fn check(args: &RunArgs) -> Result<(), Failure> {
@@ -64,7 +52,7 @@ impl Wrapper<'_> {
                 // The lease ran short before the command started.
                 Err(failure) => failure.ending == Exit::Unavailable.into(),
             };
-            if !self.args.is_election || !was_deposed || IS_SHUTTING_DOWN.load(Ordering::Relaxed) {
+            if !self.args.is_election || !was_deposed || super::stop::is_requested() {
                 return result;
             }
             let name = &self.args.name;
@@ -74,7 +62,7 @@ impl Wrapper<'_> {
                 self.unless_interrupted(self.stand_back(client)).await?;
             }
             let mut waited = Duration::ZERO;
-            lease = self.acquired(client, watchdog, settings, &mut waited).await?;
+            lease = self.acquired(client, watchdog, settings, &mut waited, None).await?;
             self.observers.flush().await;
         }
     }

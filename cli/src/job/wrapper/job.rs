@@ -12,6 +12,7 @@ use super::outcome::{JobEnd, Outcome};
 use super::supervise::Supervisor;
 use super::systemd::Phase;
 use crate::context::config::Store;
+use crate::context::step_spool::{SPOOL_VAR, Spool};
 use crate::job::args::RunArgs;
 use crate::job::guardian::NEVER;
 use crate::job::protocol::{Instruction, Report};
@@ -48,6 +49,7 @@ impl Wrapper<'_> {
         lease: &Lease,
         watchdog: &Watchdog,
         store: &Store,
+        spool: Option<&Spool>,
     ) -> Result<Outcome, Failure> {
         let (context, plan) = (watchdog.context(), self.plan.within(lease.ttl()));
         lease.ensure(plan.least()).map_err(|over| {
@@ -56,7 +58,7 @@ impl Wrapper<'_> {
                 format_args!("the store took so long to grant {:?} that too little of it is left ({}): nothing was started", over.name, in_words(&over.state)),
             )
         })?;
-        let mut guardian = GuardianHandle::spawn(lease.token(), &self.environment(lease, store), self.senses.front.is_some(), self.args.json).map_err(|e| {
+        let mut guardian = GuardianHandle::spawn(lease.token(), &self.environment(lease, store, spool), self.senses.front.is_some(), self.args.json).map_err(|e| {
             Failure::new(
                 Exit::Internal,
                 format_args!("the guardian process could not be started ({e}): nothing was started. Processes or descriptors may be exhausted (ulimit -u, ulimit -n)"),
@@ -138,7 +140,12 @@ impl Wrapper<'_> {
     }
 
     /// What the command learns about its lease.
-    fn environment(&self, lease: &Lease, store: &Store) -> Vec<(&'static str, Option<String>)> {
+    fn environment(
+        &self,
+        lease: &Lease,
+        store: &Store,
+        spool: Option<&Spool>,
+    ) -> Vec<(&'static str, Option<String>)> {
         let name = if crate::context::job_env::has_permit_names() { lease.name() } else { &self.args.name };
         let mut environment = vec![
             ("LEASEHOLD_HELD", Some("1".to_owned())),
@@ -159,6 +166,7 @@ impl Wrapper<'_> {
                 self.args.mode.limit.map(|_| self.args.permits.unwrap_or(1).to_string()),
             ),
             (crate::context::step_log::JOB_VAR, self.steps_job()),
+            (SPOOL_VAR, spool.map(Spool::path)),
             ("LEASEHOLD_PERIOD", self.period().map(|period| period.label.clone())),
             ("LEASEHOLD_PERIOD_START_UNIX_MS", span.map(|span| span.start.to_string())),
             ("LEASEHOLD_PERIOD_END_UNIX_MS", span.map(|span| span.end.to_string())),

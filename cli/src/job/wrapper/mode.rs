@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use leasehold::{Error, Lease, LeaseClient, Lock, Period, PeriodWarning, Schedule, Settings, Zone};
+use leasehold::{Error, LeaseClient, Lock, Period, PeriodWarning, Schedule, Settings, Zone};
 use serde_json::json;
 
 use super::Wrapper;
@@ -138,13 +138,5 @@ impl Wrapper<'_> {
         let (name, message) = (&self.args.name, format!("{warning} with --period-offset"));
         let fields = json!({ "lease": name.as_str(), "message": message });
         self.reporter.say(weight, "warning", fields, format_args!("warning: {name:?}: {message}"));
-    }
-
-    pub(super) async fn mark_done(&self, lease: &Lease) -> Result<(), Failure> {
-        let Some((job, _)) = self.period.get() else { return Ok(()) };
-        job.mark_done(lease).await.map_err(|e: Error| {
-            let message = "the command succeeded, but its period could not be recorded, so it may run again";
-            Failure::new(Exit::Internal, format_args!("{message}: {e}"))
-        })
     }
 }

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use leasehold::{Effect, Expiry, Lease, LeaseClient, LeaseName, LeaseState, LostCause, Released, Token};
+use leasehold::{
+    Clock, Effect, Expiry, Lease, LeaseClient, LeaseName, LeaseState, LostCause, Released, SystemClock,
+    Token, WriteKind,
+};
 use serde_json::json;
 
 use super::Wrapper;
+use crate::context::outage;
 use crate::output::duration::show;
 use crate::output::report::Weight;
 
@@ -55,29 +59,43 @@ impl Wrapper<'_> {
     }
 
     /// Gives back a lease under which nothing was started. `--min-hold` does not apply to it.
-    pub(super) async fn release_unused(&self, lease: Lease) {
+    pub(super) async fn release_unused(&self, client: &LeaseClient, lease: Lease) {
         if self.args.min_hold.is_zero() {
-            self.release(lease, false).await;
+            self.release(client, lease, false).await;
         } else {
             lease.decline().await;
         }
     }
 
     /// Gives the lease back; how it was lost, if the store had it no more.
-    pub(super) async fn release(&self, lease: Lease, lost: bool) -> Option<LeaseState> {
+    pub(super) async fn release(&self, client: &LeaseClient, lease: Lease, lost: bool) -> Option<LeaseState> {
         let (name, token) = (lease.name().clone(), lease.token());
         if lost && lease.check().is_err() {
-            // Over: the store is told in the background, as far as the end of the program allows.
+            // Over: the release is a pending write, which the end of the program waits for while it can help.
             drop(lease);
             return None;
         }
+        if outage::awaited(client).any(|write| write.kind == WriteKind::Record) {
+            // The run has stopped waiting for its record, and the release must not overtake that.
+            let fields = json!({ "lease": name.as_str(), "release": "not_released", "error": null });
+            let line =
+                format_args!("{name:?} is not released before its record is written; it ends within its ttl");
+            self.reporter.warn("released", fields, line);
+            return None;
+        }
+        let (deadline, has_run_out) = (lease.valid_until(), lease.state().has_run_out());
         let mut cause = None;
         let released = lease.release().await;
+        // The command ended under a valid lease, so a grant that has expired since was not lost while it ran.
+        let is_late = has_run_out || deadline.is_some_and(|deadline| SystemClock.now() >= deadline);
         let error = released.as_ref().err().map(ToString::to_string);
         let (word, weight, line) = match released {
             Ok(Released::Released) => ("released", Weight::Detail, format!("released {name:?}")),
-            Ok(Released::AlreadyReleased) if lost => {
+            Ok(Released::AlreadyReleased) if lost || is_late => {
                 ("already_released", Weight::Detail, format!("{name:?} had ended in the store"))
+            }
+            Ok(Released::NotHeld { .. }) if is_late && !lost => {
+                ("not_held", Weight::Detail, format!("{name:?} had ended in the store"))
             }
             Ok(Released::AlreadyReleased) => {
                 let detail = "the grant had gone before it was released".to_owned();

@@ -1,6 +1,6 @@
 //! The state of one run. The other files of this folder add its methods.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::behind::{FrontHandle, FrontSays};
 use super::parent::Parent;
@@ -44,6 +44,10 @@ pub(in crate::job) struct Wrapper<'a> {
     pub(in crate::job) observers: Observers,
     pub(in crate::job) systemd: Systemd,
     pub(in crate::job) op_timeout: Duration,
+    /// Whether `op_timeout` is the user's, and so also limits the waits for an outage to end.
+    pub(in crate::job) is_timeout_given: bool,
+    /// When the store last made this run wait.
+    pub(in crate::job) refused_at: std::sync::Mutex<Option<Instant>>,
     /// The job and period of `--once-per` or `--once-for`.
     pub(in crate::job) period: std::sync::OnceLock<(leasehold::OncePer, leasehold::Period)>,
 }

@@ -1,4 +1,4 @@
-//! `run --steps`: the job's log before and after the command.
+//! `run --steps`: the job's log before the command.
 
 use leasehold::{Lease, LeaseClient, Schedule};
 
@@ -19,10 +19,5 @@ impl Wrapper<'_> {
     pub(super) async fn verify_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
         let Some(job) = self.steps_job() else { return Ok(()) };
         self.unless_interrupted(crate::context::step_log::verify(client, lease, &job)).await?
-    }
-
-    pub(super) async fn finish_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
-        let Some(job) = self.steps_job() else { return Ok(()) };
-        crate::context::step_log::finish(client, lease, &job).await
     }
 }

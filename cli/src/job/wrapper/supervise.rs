@@ -345,7 +345,7 @@ impl<'a> Supervisor<'a> {
     fn forward(&mut self) {
         self.guardian.reap();
         for signal in self.senses.signals.take() {
-            super::elect::note(signal);
+            super::stop::note(signal);
             if self.senses.front.is_none() {
                 self.signal(Heard { signal, reached: false, by_terminal: false, at: self.context.now() });
             } else {
@@ -365,7 +365,7 @@ impl<'a> Supervisor<'a> {
         match said {
             FrontSays::Signal { signal, by_terminal } => {
                 if self.senses.signals.catches(signal) {
-                    super::elect::note(signal);
+                    super::stop::note(signal);
                     self.heard_by(signal, Side::Front, by_terminal);
                 }
             }

@@ -1,0 +1,101 @@
+//! How `run` and `step` wait through an outage of their store.
+
+use std::time::{Duration, Instant};
+
+use leasehold::{Backoff, LeaseClient, PendingWrite, WriteKind};
+use serde_json::json;
+
+use crate::output::exit::{Exit, Failure};
+use crate::output::report::{Reporter, Weight};
+
+/// How long a command that has no limit of its own outlasts an outage. A stock failover takes up to 40 s.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
+/// How long a denial or a replica counts as part of a failover. After that it is reported as the mistake that it probably is.
+const DOUBT_MAX: Duration = Duration::from_secs(60);
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The pause stays short during a failover, and then grows with the outage. It grows at once while the server is full.
+const FAILOVER_PAUSE_MAX: Duration = Duration::from_secs(1);
+const PAUSE_DIVISOR: u32 = 32;
+const PAUSE_MAX: Duration = Duration::from_secs(8);
+/// After this time, a wait for a write says what it is waiting for.
+const REPORT_AFTER: Duration = Duration::from_secs(3);
+/// Between two looks at the pending writes.
+const POLL: Duration = Duration::from_millis(100);
+
+/// One outage, from its first failure.
+pub(crate) struct Outage {
+    pub(crate) began: Instant,
+    backoff: Backoff,
+}
+
+impl Outage {
+    pub(crate) fn new() -> Self {
+        Outage { began: Instant::now(), backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX) }
+    }
+
+    /// Whether `failure` may be a failover that is worth waiting for, for a command without a limit of its own.
+    pub(crate) fn is_outlasted(&self, failure: &Failure) -> bool {
+        failure.is_outage && self.began.elapsed() < OUTAGE_MAX
+    }
+
+    /// Whether the address may lead to a primary that has just been demoted.
+    pub(crate) fn may_be_demotion(&self, failure: &Failure) -> bool {
+        failure.is_replica && self.began.elapsed() < DOUBT_MAX
+    }
+
+    /// Whether permissions that have worked may be in the middle of their replacement.
+    pub(crate) fn may_be_rotation(&self, failure: &Failure) -> bool {
+        failure.ending == Exit::Permission.into() && self.began.elapsed() < DOUBT_MAX
+    }
+
+    /// Whether it has not paused yet.
+    pub(crate) fn is_new(&self) -> bool {
+        self.backoff.pause() == PAUSE_MIN
+    }
+
+    pub(crate) fn next_pause(&mut self, failure: &Failure) -> Duration {
+        self.backoff.longest = match failure.is_connection_limit {
+            true => PAUSE_MAX,
+            false => (self.began.elapsed() / PAUSE_DIVISOR).clamp(FAILOVER_PAUSE_MAX, PAUSE_MAX),
+        };
+        self.backoff.next_jittered()
+    }
+}
+
+/// The records and releases that are pending. An exit waits for no others.
+pub(crate) fn awaited(client: &LeaseClient) -> impl Iterator<Item = PendingWrite> {
+    let writes = client.pending_writes().into_iter();
+    writes.filter(|write| matches!(write.kind, WriteKind::Record | WriteKind::Release))
+}
+
+/// Completes when a pending record is being retried, with its error.
+pub(crate) async fn record_fails(client: &LeaseClient) -> leasehold::BackendError {
+    loop {
+        if let Some(error) = awaited(client).filter(|it| it.kind == WriteKind::Record).find_map(|it| it.error)
+        {
+            return error;
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// The output of `waiting`. If that takes a while, it says which write it is waiting for.
+pub(crate) async fn reporting<F: Future>(client: &LeaseClient, reporter: Reporter, waiting: F) -> F::Output {
+    let report = async {
+        let write = loop {
+            tokio::time::sleep(POLL).await;
+            if let Some(write) = awaited(client).find(|write| write.waited >= REPORT_AFTER) {
+                break write;
+            }
+        };
+        let error = write.error.as_ref().map(ToString::to_string);
+        let fields = json!({ "lease": write.name.as_str(), "write": write.kind.word(), "error": error });
+        reporter.say(Weight::Warning, "pending", fields, format_args!("waiting for {write}"));
+        std::future::pending().await
+    };
+    tokio::select! {
+        biased;
+        output = waiting => output,
+        never = report => never,
+    }
+}

@@ -1,0 +1,72 @@
+//! The steps before the command, repeated while the server is full or away.
+
+use std::sync::PoisonError;
+use std::time::{Duration, Instant};
+
+use serde_json::json;
+
+use super::Wrapper;
+use super::systemd::Phase;
+use crate::context::outage::Outage;
+use crate::output::exit::Failure;
+use crate::output::report::Weight;
+
+impl Wrapper<'_> {
+    /// Repeats `step` with backoff while waiting can help. `waited` is the part of `--wait` that such tries have used.
+    pub(super) async fn when_admitted<T>(
+        &self,
+        waited: &mut Duration,
+        step: impl AsyncFn(Duration) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let (began, before) = (Instant::now(), *waited);
+        let mut current: Option<Outage> = None;
+        loop {
+            let result = step(*waited).await;
+            let left = self.wait().saturating_sub(before + began.elapsed());
+            let failure = match result {
+                Err(failure) if !left.is_zero() => failure,
+                result => return result,
+            };
+            // A refusal is a response, so the failure after it begins a new outage.
+            current.take_if(|outage| self.refused_at() > Some(outage.began));
+            let outage = current.get_or_insert_with(Outage::new);
+            if !self.waits_out(&failure, outage) {
+                return Err(failure);
+            }
+            if outage.is_new() {
+                let fields = json!({ "lease": self.args.name.as_str(), "message": failure.message });
+                let line = format_args!("waiting for a connection: {}", failure.message);
+                // A mistyped address must not look like a healthy standby in a service's log.
+                let weight = if failure.is_connection_limit { Weight::Progress } else { Weight::Warning };
+                self.reporter.say(weight, "warning", fields, line);
+            }
+            self.systemd.enter(Phase::Outage);
+            self.unless_interrupted(tokio::time::sleep(outage.next_pause(&failure).min(left))).await?;
+            *waited = before + began.elapsed();
+        }
+    }
+
+    fn waits_out(&self, failure: &Failure, outage: &Outage) -> bool {
+        if failure.is_connection_limit {
+            return true;
+        }
+        if self.waits_through_outages() {
+            return failure.is_outage || outage.may_be_demotion(failure);
+        }
+        // A plain run has no limit, so it has to report a store that is gone for good.
+        !self.is_timeout_given && self.refused_at().is_some() && outage.is_outlasted(failure)
+    }
+
+    /// Whether an outage may take the whole wait, from the first connection on.
+    pub(super) fn waits_through_outages(&self) -> bool {
+        self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.op_timeout)
+    }
+
+    pub(super) fn note_refusal(&self) {
+        *self.refused_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    }
+
+    fn refused_at(&self) -> Option<Instant> {
+        *self.refused_at.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
