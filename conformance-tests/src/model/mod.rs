@@ -255,7 +255,7 @@ impl Model {
                 let early_ms = times.early_ms(model.owners[owner].ttl);
                 times.clear_after(model.now_ms, until_ms, early_ms)
             }
-            Taken::Kept { until_ms } => times.clear_after(model.now_ms, until_ms, 0),
+            Taken::Kept { until_ms } => times.kept_clear_after(model.now_ms, until_ms),
             Taken::Never => None,
         };
         while let Some(later) = self.names.iter().find_map(|taken| unclear(self, taken)) {

@@ -20,6 +20,15 @@ fn ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The tick of a ZooKeeper ensemble, which its profile shows only through the shortest ttl. The shortest session is two ticks
+/// by default. A single server offers that as it is, and an ensemble 5/7 of one tick, which is no round number.
+fn ensemble_tick_ms(profile: &Profile) -> Option<u64> {
+    let shortest = ms(profile.ttl_min);
+    // The shortest ttl of a server with very short sessions is the client's own limit, 250 ms.
+    let is_ensemble = matches!(profile.name, "zk" | "migrate") && !shortest.is_multiple_of(50);
+    is_ensemble.then(|| (shortest * 7).div_ceil(5))
+}
+
 /// All in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Times {
@@ -29,6 +38,8 @@ pub(crate) struct Times {
     /// No step ends so close before an end, or after it: there the store decides.
     before_ms: u64,
     after_ms: u64,
+    /// How much later than a grant a kept name may end.
+    pub(super) kept_late_ms: u64,
     /// Grants of one process share a countdown, which began up to half a ttl before a grant that joins it (I3).
     pub(super) are_shared: bool,
     /// No step begins later.
@@ -42,6 +53,7 @@ impl Times {
         steps_ms: [701, 2_903, 7_307, 31_121],
         before_ms: 50,
         after_ms: 50,
+        kept_late_ms: 0,
         are_shared: false,
         most_ms: u64::MAX,
     };
@@ -58,12 +70,15 @@ impl Times {
         // Servers end sessions on a tick of their own, which is up to half of the shortest session: 2 s on a stock ZooKeeper.
         let has_sessions = matches!(profile.expiry, Expiry::Session | Expiry::Mixed);
         let tick = if has_sessions { ms(profile.ttl_min) / 2 } else { 0 };
+        // On an ensemble the session of a kept name is one tick longer than was asked, and ends up to another tick late.
+        let kept_ticks = ensemble_tick_ms(profile).filter(|_| has_sessions).map_or(tick, |tick| 2 * tick);
         let times = Times {
             // The last one outlives every sequence.
             ttls_ms: [shortest, 2 * shortest + 203, 60_013 * stretch],
             steps_ms: [97, 307, 1_009, 1_801].map(|step| step * stretch),
             before_ms: ms(BEHIND_MAX + profile.margin) + 1,
             after_ms: ms(BEHIND_MAX + profile.ttl_granularity + SOON) + tick + 1,
+            kept_late_ms: kept_ticks - tick,
             are_shared,
             most_ms: shortest + 2_800 * stretch + tick,
         };
@@ -88,6 +103,11 @@ impl Times {
         let clear_ms = until_ms.saturating_add(self.after_ms);
         let unclear_ms = now_ms.saturating_add(self.before_ms + early_ms);
         (unclear_ms > until_ms && now_ms < clear_ms).then_some(clear_ms)
+    }
+
+    /// As [`Times::clear_after`], for a name that is kept until `until_ms`.
+    pub(super) fn kept_clear_after(&self, now_ms: u64, until_ms: u64) -> Option<u64> {
+        self.clear_after(now_ms, until_ms.saturating_add(self.kept_late_ms), self.kept_late_ms)
     }
 }
 
@@ -128,6 +148,31 @@ mod tests {
         let mut profile = Profile::new("test").with_ttl_range(seconds * 4, seconds * 40, seconds / 1_000);
         profile.expiry = Expiry::Session;
         assert!(Times::real(&profile).clear_after(6_000, 4_000, 0).is_some());
+    }
+
+    #[test]
+    fn a_kept_name_may_end_two_ticks_late_only_on_a_zookeeper_ensemble() {
+        const END: u64 = 10_000;
+        // What every store is allowed.
+        let slack = ms(BEHIND_MAX + SOON) + 2;
+        // The ranges of ttls that the backend derives from the servers' sessions.
+        for (deployment, name, (min, max), grant_late, kept_late) in [
+            ("stock ensemble", "zk", (1_428, 36_000), 714, 4_000),
+            ("ensemble with longer sessions", "zk", (1_428, 116_000), 714, 4_000),
+            ("ensemble with a tick of 3 s", "zk", (2_142, 55_000), 1_071, 5_998),
+            ("stock server", "zk", (4_000, 40_000), 2_000, 2_000),
+            ("server with a tick of 100 ms", "zk", (250, 40_000), 125, 125),
+            ("another store", "other", (1_428, 36_000), 714, 714),
+        ] {
+            let [min, max, granularity] = [min, max, 1].map(Duration::from_millis);
+            let mut profile = Profile::new(name).with_ttl_range(min, max, granularity);
+            profile.expiry = Expiry::Session;
+            let times = Times::real(&profile);
+            assert_eq!(times.kept_clear_after(END, END), Some(END + kept_late + slack), "{deployment}");
+            assert_eq!(times.clear_after(END, END, 0), Some(END + grant_late + slack), "{deployment}");
+            assert_eq!(times.kept_clear_after(END - times.before_ms, END), None, "{deployment}");
+            assert!(times.kept_clear_after(END - times.before_ms + 1, END).is_some(), "{deployment}");
+        }
     }
 
     #[test]
