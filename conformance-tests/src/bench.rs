@@ -449,6 +449,8 @@ impl Bench {
 
     /// Waits until all due work is done: the clock threads are asleep, no call is in flight except those held
     /// on purpose, and no task of the case is ready. Returns at once in real time.
+    ///
+    /// A call of a facet counts for its first two seconds of real time, because it may be waiting for virtual time.
     pub async fn settle(&self) {
         let Some(clock) = &self.0.clock else { return tokio::task::yield_now().await };
         let nodes = self.nodes().clone();
@@ -465,11 +467,11 @@ impl Bench {
             yield_times(3).await;
             clock.settle();
             let now: Vec<_> = nodes.iter().map(Node::activity).collect();
-            let quiet = before.as_ref() == Some(&now) && nodes.iter().all(|node| node.store.is_idle());
+            let quiet = before.as_ref() == Some(&now) && nodes.iter().all(|node| node.store.is_settled());
             if quiet {
                 return;
             }
-            if nodes.iter().any(|node| !node.store.is_idle()) {
+            if nodes.iter().any(|node| !node.store.is_settled()) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
             before = Some(now);

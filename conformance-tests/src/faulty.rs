@@ -7,10 +7,10 @@
 //! What the store was asked and what it answered is recorded behind the faults, where the store is:
 //! see [`crate::history`].
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Contention, Effect, ErrorKind, Facets,
@@ -19,8 +19,14 @@ use leasehold_core::{
 };
 use tokio::sync::watch;
 
+use self::facets::Counted;
 use crate::history::Recorder;
 use crate::recorded::Recorded;
+
+mod facets;
+
+/// How long a call of a facet holds up virtual time. One that takes longer may itself be waiting for that time.
+const FACET_CALL_MAX: Duration = Duration::from_secs(2);
 
 /// A backend operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -68,7 +74,7 @@ pub struct LogEntry {
     pub at: BootTime,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Control {
     /// What the next calls meet, and how many of them.
     fates: HashMap<Op, VecDeque<(Fate, u32)>>,
@@ -76,23 +82,33 @@ struct Control {
     batches: Vec<usize>,
     /// Calls that are neither answered nor held up on purpose.
     running: usize,
+    /// How many calls have begun, of any kind.
+    begun: u64,
+    /// When each call of a facet that is in flight began, by its number in `begun`.
+    facet_calls: BTreeMap<u64, Instant>,
     wakes_lost: bool,
     token: Option<Token>,
 }
 
+#[derive(Debug)]
 struct FaultState {
     control: Mutex<Control>,
     /// Counts the openings: what is held goes on at the next one.
     opened: watch::Sender<u64>,
 }
 
+impl FaultState {
+    fn control(&self) -> MutexGuard<'_, Control> {
+        self.control.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Wraps any backend to count its requests and inject faults. Clones share all state.
 #[derive(Clone)]
 pub struct Faulty {
-    inner: Recorded,
+    inner: Counted,
     profile: Profile,
     context: BackendContext,
-    shared: Arc<FaultState>,
 }
 
 impl Faulty {
@@ -100,14 +116,14 @@ impl Faulty {
     pub fn new(inner: Arc<dyn LeaseBackend>, context: BackendContext) -> Self {
         let shared = FaultState { control: Mutex::default(), opened: watch::Sender::new(0) };
         let profile = inner.profile().clone();
-        let inner = Recorded::new(inner, context.clone(), Recorder::new());
-        Faulty { inner, profile, context, shared: Arc::new(shared) }
+        let store = Recorded::new(inner, context.clone(), Recorder::new());
+        Faulty { inner: Counted { store, shared: Arc::new(shared) }, profile, context }
     }
 
     /// Records requests and responses in `recorder`, which other wrappers can share.
     #[must_use]
     pub fn recording(mut self, recorder: Recorder) -> Self {
-        self.inner = self.inner.with_recorder(recorder);
+        self.inner.store = self.inner.store.with_recorder(recorder);
         self
     }
 
@@ -120,17 +136,17 @@ impl Faulty {
 
     /// The store itself, for calls that their callers leave alone: they meet no fate, and nobody waits for their end.
     pub(crate) fn behind(&self) -> &dyn LeaseBackend {
-        &self.inner
+        &self.inner.store
     }
 
     /// Whether `other` is a clone of this one.
     pub(crate) fn is_same(&self, other: &Faulty) -> bool {
-        Arc::ptr_eq(&self.shared, &other.shared)
+        Arc::ptr_eq(&self.inner.shared, &other.inner.shared)
     }
 
     /// The margin of the store itself, whatever profile is shown.
     pub(crate) fn margin(&self) -> Duration {
-        self.inner.profile().margin
+        self.inner.store.profile().margin
     }
 
     /// Applies `fate` to every later call of `op`.
@@ -151,7 +167,7 @@ impl Faulty {
     /// Lets the held requests and responses through, and clears all scheduled faults.
     pub fn open(&self) {
         self.control().fates.clear();
-        self.shared.opened.send_modify(|n| *n += 1);
+        self.inner.shared.opened.send_modify(|n| *n += 1);
     }
 
     /// Drops all later notifications, so that a waiter wakes only when the holder's remaining time has
@@ -188,11 +204,23 @@ impl Faulty {
 
     /// Whether no call is in flight, other than held ones.
     pub fn is_idle(&self) -> bool {
-        self.control().running == 0
+        let control = self.control();
+        control.running == 0 && control.facet_calls.is_empty()
+    }
+
+    /// As [`Faulty::is_idle`], apart from calls of facets that are older than [`FACET_CALL_MAX`].
+    pub(crate) fn is_settled(&self) -> bool {
+        let control = self.control();
+        control.running == 0 && control.facet_calls.values().all(|began| began.elapsed() > FACET_CALL_MAX)
+    }
+
+    /// The number of calls so far. Unlike [`Faulty::calls`], it includes inspections, subscriptions and facets.
+    pub(crate) fn begun(&self) -> u64 {
+        self.control().begun
     }
 
     fn control(&self) -> MutexGuard<'_, Control> {
-        self.shared.control.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.shared.control()
     }
 
     /// Notes a call and draws its fate.
@@ -216,14 +244,16 @@ impl Faulty {
 
     /// A call under way from now on.
     fn running(&self) -> Running {
-        self.control().running += 1;
-        Running { shared: Arc::clone(&self.shared), parked: false }
+        let mut control = self.control();
+        control.running += 1;
+        control.begun += 1;
+        Running { shared: Arc::clone(&self.inner.shared), parked: false }
     }
 
     fn broken(&self, op: &'static str, effect: Effect) -> BackendError {
         // why: with `Effect::None` the request was refused before the store saw it.
         let message = "the connection was cut on purpose";
-        BackendError::new(ErrorKind::Unavailable, effect, self.inner.profile().name, op, message)
+        BackendError::new(ErrorKind::Unavailable, effect, self.inner.store.profile().name, op, message)
     }
 
     /// One call under its fate. `call` is not polled before the request is let through.
@@ -234,7 +264,7 @@ impl Faulty {
         op: &'static str,
         call: impl Future<Output = T>,
     ) -> Result<T, BackendError> {
-        let mut opened = self.shared.opened.subscribe();
+        let mut opened = self.inner.shared.opened.subscribe();
         match fate {
             Fate::Pass => Ok(call.await),
             Fate::DropRequest => running.forever().await,
@@ -289,7 +319,7 @@ struct Running {
 impl Running {
     fn park(&mut self, parked: bool) {
         if self.parked != parked {
-            let mut control = self.shared.control.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut control = self.shared.control();
             control.running = if parked { control.running - 1 } else { control.running + 1 };
             self.parked = parked;
         }
@@ -322,7 +352,7 @@ impl LeaseBackend for Faulty {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let (fate, running) = self.enter(Op::Acquire, std::iter::once(request.name.clone()));
-        let mut answer = self.carry(fate, running, "acquire", self.inner.acquire(request)).await?;
+        let mut answer = self.carry(fate, running, "acquire", self.inner.store.acquire(request)).await?;
         if let (Ok(Attempt::Granted(grant)), Some(fake)) = (&mut answer, self.control().token) {
             grant.token = fake;
         }
@@ -332,7 +362,7 @@ impl LeaseBackend for Faulty {
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
         let (fate, running) = self.enter(Op::Renew, renewals.iter().map(|r| r.claim.name.clone()));
         self.control().batches.push(renewals.len());
-        match self.carry(fate, running, "renew", self.inner.renew(renewals)).await {
+        match self.carry(fate, running, "renew", self.inner.store.renew(renewals)).await {
             Ok(answers) => answers,
             Err(error) => renewals.iter().map(|_| Err(error.clone())).collect(),
         }
@@ -340,17 +370,17 @@ impl LeaseBackend for Faulty {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let (fate, running) = self.enter(Op::Release, std::iter::once(request.claim.name.clone()));
-        self.carry(fate, running, "release", self.inner.release(request)).await?
+        self.carry(fate, running, "release", self.inner.store.release(request)).await?
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let _running = self.running();
-        self.inner.inspect(name).await
+        self.inner.store.inspect(name).await
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         let _running = self.running();
-        let inner = self.inner.waiter(request).await?;
+        let inner = self.inner.store.waiter(request).await?;
         Ok(match self.control().wakes_lost {
             true => Box::new(Deaf { _inner: inner, context: self.context.clone() }),
             false => inner,
@@ -362,13 +392,13 @@ impl LeaseBackend for Faulty {
     }
 
     async fn close(&self) {
-        self.inner.close().await;
+        self.inner.store.close().await;
     }
 }
 
 impl fmt::Debug for Faulty {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Faulty").field("inner", &self.inner).finish_non_exhaustive()
+        f.debug_struct("Faulty").field("inner", &self.inner.store).finish_non_exhaustive()
     }
 }
 

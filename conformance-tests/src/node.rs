@@ -35,8 +35,8 @@ pub struct Node {
 
 impl Node {
     /// Changes whenever something is asked of the store, or of the watchdog.
-    pub(crate) fn activity(&self) -> (usize, WatchdogStats) {
-        (self.store.calls(), self.watchdog.stats())
+    pub(crate) fn activity(&self) -> (u64, WatchdogStats) {
+        (self.store.begun(), self.watchdog.stats())
     }
 
     /// The context that the backend was created with.
@@ -230,6 +230,16 @@ impl Node {
     /// [`Failed`] without them: the case needs [`crate::Need::Fenced`].
     pub fn fenced(&self) -> Result<&dyn FencedStore, Failed> {
         self.store.facets().fenced.ok_or_else(|| Failed::new("no fenced values"))
+    }
+
+    /// As [`Node::admin`], for a call that the case stalls while time passes: [`Bench::settle`](crate::Bench::settle) does not wait for it.
+    pub(crate) fn admin_to_stall(&self) -> Result<&dyn LeaseAdmin, Failed> {
+        self.store.behind().facets().admin.ok_or_else(|| Failed::new("no admin facet"))
+    }
+
+    /// As [`Node::admin_to_stall`], for the fenced values.
+    pub(crate) fn fenced_to_stall(&self) -> Result<&dyn FencedStore, Failed> {
+        self.store.behind().facets().fenced.ok_or_else(|| Failed::new("no fenced values"))
     }
 
     /// Settings with [`Node::ttl`].

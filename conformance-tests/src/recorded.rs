@@ -107,7 +107,7 @@ impl Recorded {
         self.inner.facets().fenced.ok_or_else(|| self.missing())
     }
 
-    fn missing(&self) -> BackendError {
+    pub(crate) fn missing(&self) -> BackendError {
         // why: there is nothing that could have been asked.
         let (kind, name) = (ErrorKind::Unsupported, self.inner.profile().name);
         BackendError::new(kind, Effect::None, name, "facet", "this store has no such facet")

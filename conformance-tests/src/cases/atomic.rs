@@ -143,7 +143,7 @@ async fn endings(bench: &Bench, is_forced: bool) -> Result<(), Failed> {
         let (name, client) = (bench.name(), &trial.client);
         let grant = trial.grant(&name).await?;
         let keep_for = if ending.keeps_the_name { client.ttl() } else { Duration::ZERO };
-        let admin = if is_forced { Some(client.admin()?) } else { None };
+        let admin = if is_forced { Some(client.admin_to_stall()?) } else { None };
         let call = async {
             if let Some(admin) = admin {
                 let mut request =
@@ -183,7 +183,7 @@ pub(crate) async fn stalled_collection_spares_the_next_holder(bench: Bench) -> R
     let scene = async |trial: &Trial<'_>, _| {
         let name = bench.name();
         let prepared_until = leave_expired(trial, &name).await?;
-        let call = trial.client.admin()?.collect_garbage();
+        let call = trial.client.admin_to_stall()?.collect_garbage();
         match trial.interleave(prepared_until, call, trial.succeed(&name)).await? {
             Some(overtaken) => intact(trial, &overtaken.rival).await,
             None => Ok(()),

@@ -56,7 +56,7 @@ pub(crate) async fn stalled_advance_or_purge_undoes_no_newer_write(bench: Bench)
 
 async fn race(trial: &Trial<'_>, race: Race) -> Result<(), Failed> {
     let (client, name) = (&trial.client, trial.bench.name());
-    let (ours, theirs) = (client.fenced()?, trial.rival.fenced()?);
+    let (ours, theirs) = (client.fenced_to_stall()?, trial.rival.fenced()?);
     // A fence compares tokens alone, so a release ends the grant as well as an expiry would. It also lets the rival in
     // before the stalled call times out and stops sending.
     let grant = trial.grant(&name).await?;

@@ -44,7 +44,7 @@ pub(crate) async fn stalled_raise_lowers_no_floor(bench: Bench) -> Result<(), Fa
 }
 
 async fn raise(trial: &Trial<'_>, raise: Raise) -> Result<(), Failed> {
-    let (ours, theirs, name) = (trial.client.admin()?, trial.rival.admin()?, trial.bench.name());
+    let (ours, theirs, name) = (trial.client.admin_to_stall()?, trial.rival.admin()?, trial.bench.name());
     let token = async || {
         let grant = trial.succeed(&name).await?.grant;
         trial.release(trial.rival, &grant.claim()).await?;

@@ -32,14 +32,10 @@ async fn is_refused(bench: &Bench, lock: &Lock, who: &str) -> Result<(), Failed>
 
 /// Starts an acquire, and returns once it was refused.
 async fn waiting(bench: &Bench, lock: Lock) -> Result<Waiting, Failed> {
-    let (refusals, mut refused) = tokio::sync::mpsc::unbounded_channel();
+    let (refusals, refused) = std::sync::mpsc::channel();
     let task = tokio::spawn(async move { lock.acquire_observed(move |_| _ = refusals.send(())).await });
-    // Not `until`: on a busy machine it uses up its virtual time during a reader's calls to facets, which it cannot see.
-    // The channel closes if the acquire ends.
-    let answer = bench.flowing(tokio::time::timeout(NOTICED * 2, refused.recv())).await;
-    if answer.map_err(|_| Failed::timing("the waiter is refused: not within 10s"))?.is_none() {
-        bench.until_true("the acquire ends", SOON, || task.is_finished()).await?;
-    }
+    let has_answer = || refused.try_recv().is_ok() || task.is_finished();
+    bench.until_true("the waiter is refused", SOON * 2, has_answer).await?;
     still_waiting(task, "for a lock that is held").await
 }
 
