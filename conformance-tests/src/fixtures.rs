@@ -28,12 +28,15 @@ use leasehold_core::{
 
 mod closing;
 mod failing;
+pub(crate) mod joining;
 mod line;
 
 pub use closing::close_amid_calls;
 pub use failing::{all_that_is_shown, errors_of_every_call};
+pub use joining::{Observer, join_queue};
 pub use line::{
-    line_closes_a_gap, line_is_served_in_order, line_passes_over_the_dead, stand_in_line, wait_in_line,
+    join_line, line_closes_a_gap, line_is_served_in_order, line_passes_over_the_dead, stand_in_line,
+    wait_in_line,
 };
 
 /// A TTL that is longer than any test waits.

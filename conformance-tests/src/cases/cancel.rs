@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use leasehold_core::{AcquireError, Effect, TryAcquire, Wait};
 
-use super::wait::{acquiring, waits};
+use super::join::waiter;
+use super::wait::acquiring;
 use super::{SOON, becomes_free, stays_taken};
 use crate::case::{check, in_time, take};
 use crate::{Bench, Failed, FailureKind, Fate, Op};
@@ -83,8 +84,7 @@ pub(crate) async fn dropped_wait_leaves_nothing(bench: Bench) -> Result<(), Fail
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
-    let acquire = acquiring(&b, &name, b.settings(), Wait::Forever);
-    waits(&bench, &b).await?;
+    let acquire = waiter(&bench, &b, &name, b.settings()).await?;
     acquire.abort();
     check!(acquire.await.is_err(), "expected the acquire to wait while the name is held, but it finished");
     let nobody = async || Ok((a.store_inspect(&name).await?.waiting.unwrap_or(0) == 0).then_some(()));

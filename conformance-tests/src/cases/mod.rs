@@ -17,6 +17,7 @@ pub(crate) mod fault;
 pub(crate) mod fence;
 pub(crate) mod history;
 pub(crate) mod in_flight;
+mod join;
 pub(crate) mod large;
 pub(crate) mod link;
 pub(crate) mod lock;

@@ -8,7 +8,8 @@ use leasehold_core::{LeaseBackend, LeaseName, Order, Wait};
 use tokio::task::JoinHandle;
 
 use super::SOON;
-use super::wait::{acquiring, waits};
+use super::join::{Position, join};
+use super::wait::acquiring;
 use crate::case::check;
 use crate::checker::Property;
 use crate::{Bench, Failed, Node, Op};
@@ -21,18 +22,25 @@ struct Waiters {
 }
 
 impl Waiters {
-    /// Adds one, and returns when it waits.
-    async fn add(&mut self, bench: &Bench, node: &Node, name: &LeaseName) -> Result<(), Failed> {
+    /// Adds one, and returns when it waits at `position`.
+    async fn add(
+        &mut self,
+        bench: &Bench,
+        node: &Node,
+        name: &LeaseName,
+        position: Position<'_>,
+    ) -> Result<(), Failed> {
         let (client, name, settings) =
             (node.client.clone(), name.clone(), node.settings().ttl(node.long_ttl()));
         let (number, served) = (self.tasks.len(), Arc::clone(&self.served));
-        self.tasks.push(tokio::spawn(async move {
-            let lease = client.acquire(&name, &settings, Wait::Forever).await?;
+        let acquire = |observer| async move {
+            let lease = client.acquire_observed(&name, &settings, Wait::Forever, observer).await?;
             served.lock().expect("no panic under it").push(number);
             lease.release().await?;
             Ok(())
-        }));
-        waits(bench, node).await
+        };
+        self.tasks.push(join(bench, position, acquire).await?);
+        Ok(())
     }
 
     /// Waits until all have ended, and checks who was served.
@@ -69,14 +77,10 @@ pub(crate) async fn waiters_are_served_past_a_cancelled_one(bench: Bench) -> Res
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let mut waiters = Waiters::default();
-    for (ahead, node) in (0..).zip([&b, &c, &a]) {
-        waiters.add(&bench, node, &name).await?;
-        // A waiter polls outside the queue while other cases crowd the server, and arrives only when it joins.
-        let has_joined = async || {
-            let waiting = a.store_inspect(&name).await?.waiting;
-            Ok((a.profile().order != Order::Fifo || waiting.is_none_or(|all| all > ahead)).then_some(()))
-        };
-        bench.until("the waiter has joined the queue", SOON * 2, has_joined).await?;
+    for (nth, node) in (1..).zip([&b, &c, &a]) {
+        let position =
+            if a.profile().order == Order::Fifo { Position::Nth(&a, &name, nth) } else { Position::Any };
+        waiters.add(&bench, node, &name, position).await?;
     }
     waiters.tasks[1].abort();
     let two =
@@ -119,7 +123,8 @@ pub(crate) async fn a_dead_waiter_is_passed_over(bench: Bench) -> Result<(), Fai
     let grant = a.grant(&name, a.long_ttl()).await?;
     let dead = b.store.waiter(&b.request(&name, b.ttl())).await?;
     let mut waiters = Waiters::default();
-    waiters.add(&bench, &a, &name).await?;
+    // The first entry may expire at any time, so the count says nothing.
+    waiters.add(&bench, &a, &name, Position::Any).await?;
     // Without its backend the waiter can neither refresh its entry nor remove it.
     b.store.close().await;
     a.release(&grant.claim()).await?;

@@ -8,11 +8,12 @@ use leasehold_core::{
 };
 
 use super::SOON;
+use super::join::{Position, join_lock};
 use super::lock::lock;
 use super::movable::{has_no_token, last_of, of};
 use super::reader_list::{is_released, is_renewed};
 use super::readers::{costs_two_calls, woken_within};
-use super::semaphore::{has_waiter, semaphore};
+use super::semaphore::semaphore;
 use crate::case::{check, take};
 use crate::{Bench, Failed, Node};
 
@@ -152,13 +153,8 @@ pub(crate) async fn release_wakes_every_waiter_that_fits(bench: Bench) -> Result
     let (c, name) = (bench.node().await?, bench.name());
     let of = |node: &Node, name: &LeaseName, count| lock(node, name).limit(3).permits(count);
     let all = of(&a, &name, 3).try_acquire().await?;
-    let (one, two) = (of(&b, &name, 1), of(&c, &name, 2));
-    let first = tokio::spawn(async move { one.acquire().await });
-    let is_queued = async || Ok(has_waiter(&a, &name).await?.then_some(()));
-    bench.until("the first waiter is in the queue", SOON * 2, is_queued).await?;
-    let second = tokio::spawn(async move { two.acquire().await });
-    let is_queued = async || Ok((a.client.permits_needed_first(&name).await? == 2).then_some(()));
-    bench.until("the second waiter is in the queue", SOON * 2, is_queued).await?;
+    let first = join_lock(&bench, Position::FirstForPermits(&a, &name), of(&b, &name, 1)).await?;
+    let second = join_lock(&bench, Position::LargestForPermits(&a, &name, 2), of(&c, &name, 2)).await?;
     all.complete().await?;
     let are_served = || first.is_finished() && second.is_finished();
     bench.until_true("both waiters are served", woken_within(&a), are_served).await?;

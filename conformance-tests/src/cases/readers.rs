@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use leasehold_core::{Attempt, Error, Lock, WaitMode};
 
+use super::join::{Position, join_lock};
 use super::lock::{joined, lock};
 use super::reader_list::reader;
-use super::shared::queue_up;
 use super::wait::still_waiting;
 use super::{SOON, becomes_free, deadline};
 use crate::case::{check, check_until, take};
@@ -24,10 +24,13 @@ pub(crate) async fn waiters_are_served_in_arrival_order(bench: Bench) -> Result<
     let (a, b) = bench.pair().await?;
     let (c, name) = (bench.node().await?, bench.name());
     let before = a.grant(&name, a.long_ttl()).await?;
-    let run = [queue_up(&bench, &b, (&name, true), 1).await?, queue_up(&bench, &c, (&name, true), 2).await?];
-    let writing = queue_up(&bench, &a, (&name, false), 3).await?;
-    let last = queue_up(&bench, &b, (&name, true), 4).await?;
-    let last_writing = queue_up(&bench, &c, (&name, false), 5).await?;
+    let run = [
+        join_lock(&bench, Position::Nth(&b, &name, 1), lock(&b, &name).shared()).await?,
+        join_lock(&bench, Position::Nth(&c, &name, 2), lock(&c, &name).shared()).await?,
+    ];
+    let writing = join_lock(&bench, Position::Nth(&a, &name, 3), lock(&a, &name)).await?;
+    let last = join_lock(&bench, Position::Nth(&b, &name, 4), lock(&b, &name).shared()).await?;
+    let last_writing = join_lock(&bench, Position::Nth(&c, &name, 5), lock(&c, &name)).await?;
     a.release(&before.claim()).await?;
 
     let has_entered = || run.iter().all(|it| it.is_finished()) || writing.is_finished();
@@ -60,10 +63,13 @@ pub(crate) async fn leaving_writer_wakes_the_readers_behind_it(bench: Bench) -> 
     let (a, b) = bench.pair().await?;
     let (c, name) = (bench.node().await?, bench.name());
     let first = a.granted(&reader(&a, &name, a.long_ttl())).await?;
-    let writing = queue_up(&bench, &b, (&name, false), 1).await?;
+    let writing = join_lock(&bench, Position::Nth(&b, &name, 1), lock(&b, &name)).await?;
     let seen = take!(c.attempt(&reader(&c, &name, c.long_ttl())).await?, Attempt::Held(seen) => seen, "expected a refusal behind a writer, got");
     check!(seen.is_behind_writer, "expected the refusal to say `is_behind_writer`, got {seen:?}");
-    let run = [queue_up(&bench, &c, (&name, true), 2).await?, queue_up(&bench, &a, (&name, true), 3).await?];
+    let run = [
+        join_lock(&bench, Position::Nth(&c, &name, 2), lock(&c, &name).shared()).await?,
+        join_lock(&bench, Position::Nth(&a, &name, 3), lock(&a, &name).shared()).await?,
+    ];
     writing.abort();
     bench.until_true("both readers join", woken_within(&a), || run.iter().all(|it| it.is_finished())).await?;
     for reading in run {

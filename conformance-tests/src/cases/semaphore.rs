@@ -4,6 +4,7 @@ use futures_util::FutureExt;
 use leasehold_core::{Error, InvalidLock, Lease, LeaseBackend, LeaseName, Lock, Semaphore, WaitMode};
 
 use super::SOON;
+use super::join::{Position, join, join_lock};
 use super::lock::{joined, lock};
 use super::wait::still_waiting;
 use crate::case::{check, in_time};
@@ -40,14 +41,12 @@ pub(crate) async fn limit_is_never_exceeded(bench: Bench) -> Result<(), Failed> 
         "expected `Held` for a third permit with a limit of two, got {third:?}"
     );
 
-    let before = b.store.count(Op::Acquire);
-    let waiting = tokio::spawn(async move { of_b.acquire().await });
     // One for a random permit and one for the gate, or one on each side of the subscription.
-    let asked = before + 2;
-    bench.until_true("the waiter has its place", SOON * 2, || b.store.count(Op::Acquire) >= asked).await?;
+    let asked = b.store.count(Op::Acquire) + 2;
+    let waiting = join_lock(&bench, Position::FirstForPermits(&a, &name), of_b).await?;
     bench.pass(SOON / 4).await;
     let waiting = still_waiting(waiting, "while both permits are held").await?;
-    let attempts = b.store.count(Op::Acquire) - asked;
+    let attempts = b.store.count(Op::Acquire).saturating_sub(asked);
     let may_poll = is_native(&b) && b.profile().wait != WaitMode::Notify;
     in_time!(
         attempts == 0 || may_poll,
@@ -119,9 +118,7 @@ pub(crate) async fn later_caller_does_not_pass_a_waiter(bench: Bench) -> Result<
     let name = bench.name();
     let (one, both) = (lock(&a, &name).limit(2), lock(&b, &name).limit(2).permits(2));
     let held = one.try_acquire().await?;
-    let waiting = tokio::spawn(async move { both.acquire().await });
-    let is_first = async || Ok(has_waiter(&a, &name).await?.then_some(()));
-    bench.until("the waiter is the first in the queue", SOON * 2, is_first).await?;
+    let waiting = join_lock(&bench, Position::FirstForPermits(&a, &name), both).await?;
     // A caller begins with a random permit.
     for _ in 0..12 {
         let later = answered(one.try_acquire().await)?;
@@ -216,9 +213,7 @@ pub(crate) async fn waiter_outlasts_limit_changes(bench: Bench) -> Result<(), Fa
     let paused = answered(one.try_acquire().await)?;
     check!(matches!(paused, Err(Error::Held { .. })), "expected `Held` in a pause, got {paused:?}");
 
-    let waiting = tokio::spawn(async move { two.acquire().await });
-    let is_first = async || Ok(has_waiter(&a, &name).await?.then_some(()));
-    bench.until("the waiter is the first in the queue", SOON * 2, is_first).await?;
+    let waiting = join_lock(&bench, Position::FirstForPermits(&a, &name), two).await?;
     a.client.set_limit(&name, 1).await?;
     let passing = answered(one.try_acquire().await)?;
     check!(passing.is_ok(), "expected a permit beside a waiter that is above the limit, got {passing:?}");
@@ -239,8 +234,8 @@ pub(crate) async fn paused_waiter_rejoins(bench: Bench) -> Result<(), Failed> {
     let (one, both) = (lock(&a, &name).limit(2), lock(&b, &name).ttl(b.ttl() * 2).limit(2).permits(2));
     let held = one.try_acquire().await?;
     let (pause, mut is_paused) = tokio::sync::watch::channel(false);
-    let waiting = tokio::spawn(async move {
-        let mut acquire = std::pin::pin!(both.acquire());
+    let acquire = |observer| async move {
+        let mut acquire = std::pin::pin!(both.acquire_observed(observer));
         loop {
             tokio::select! {
                 lease = &mut acquire => return lease,
@@ -248,9 +243,9 @@ pub(crate) async fn paused_waiter_rejoins(bench: Bench) -> Result<(), Failed> {
             }
             let _ = is_paused.wait_for(|it| !*it).await;
         }
-    });
+    };
+    let waiting = join(&bench, Position::FirstForPermits(&a, &name), acquire).await?;
     let is_queued = async |expected| Ok((has_waiter(&a, &name).await? == expected).then_some(()));
-    bench.until("the waiter is in the queue", SOON * 2, async || is_queued(true).await).await?;
     bench.pass(SOON / 4).await;
     bench.until_true("the waiter sleeps", SOON, || b.store.is_idle()).await?;
     // Neither its task nor its renewals run.

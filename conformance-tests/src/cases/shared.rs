@@ -1,15 +1,15 @@
 //! Shared locks. A store with neither a shared mode nor joint renewal must refuse them before any write.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use leasehold_core::{Declared, Error, ErrorKind, Lease, LeaseBackend, LeaseName, Wait};
-use tokio::task::JoinHandle;
+use leasehold_core::{Declared, Error, ErrorKind, LeaseBackend, LeaseName, Wait};
 
 use super::SOON;
 use super::convert::excuse_conversion;
+use super::join::{Position, join_lock};
 use super::lock::{joined, lock};
 use super::wait::still_waiting;
 use crate::case::check;
@@ -192,29 +192,6 @@ pub(crate) async fn reader_that_joins_during_a_leave_admits_others(bench: Bench)
     Ok(third.complete().await?)
 }
 
-/// Starts a waiter, and returns once the store shows `waiting` waiters.
-pub(super) async fn queue_up(
-    bench: &Bench,
-    node: &Node,
-    (name, is_shared): (&LeaseName, bool),
-    waiting: u64,
-) -> Result<JoinHandle<Result<Lease, Error>>, Failed> {
-    let lock = if is_shared { lock(node, name).shared() } else { lock(node, name) };
-    let refusals = Arc::new(AtomicUsize::new(0));
-    let counted = Arc::clone(&refusals);
-    let task =
-        tokio::spawn(
-            async move { lock.acquire_observed(|_| _ = counted.fetch_add(1, Ordering::Relaxed)).await },
-        );
-    // A store may count the first attempt as a waiter while it lasts. The second refusal follows the subscription.
-    let is_queued = async || {
-        let has_subscribed = refusals.load(Ordering::Relaxed) >= 2;
-        Ok((has_subscribed && node.store_inspect(name).await?.waiting >= Some(waiting)).then_some(()))
-    };
-    bench.until("the waiter is in the queue", SOON * 2, is_queued).await?;
-    Ok(task)
-}
-
 /// A writer that queued before readers got the name is not overtaken by a later reader.
 pub(crate) async fn queued_writer_is_not_overtaken(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
@@ -227,8 +204,8 @@ pub(crate) async fn queued_writer_is_not_overtaken(bench: Bench) -> Result<(), F
     if a.store_inspect(&name).await?.waiting.is_none() {
         return Ok(before.complete().await?);
     }
-    let reading = queue_up(&bench, &b, (&name, true), 1).await?;
-    let writing = queue_up(&bench, &c, (&name, false), 2).await?;
+    let reading = join_lock(&bench, Position::Nth(&b, &name, 1), lock(&b, &name).shared()).await?;
+    let writing = join_lock(&bench, Position::Nth(&c, &name, 2), lock(&c, &name)).await?;
     before.complete().await?;
     let reader = joined(&bench, "the first waiter reads", reading).await??;
     let later = answered(bench.flowing(lock(&a, &name).shared().try_acquire()).await)?;
@@ -263,9 +240,7 @@ pub(crate) async fn downgrade_admits_readers_and_no_writer(bench: Bench) -> Resu
     reader.release().await?;
 
     let mut lease = lock(&a, &name).try_acquire().await?;
-    let writer = lock(&b, &name);
-    let writing = tokio::spawn(async move { writer.acquire().await });
-    bench.pass(SOON / 4).await;
+    let writing = join_lock(&bench, Position::Any, lock(&b, &name)).await?;
     lease.downgrade().await?;
     bench.pass(SOON / 4).await;
     let writing = still_waiting(writing, "beside a downgraded writer").await?;

@@ -7,8 +7,8 @@ use leasehold_core::{Error, Lease, LeaseName, Lock};
 use tokio::task::JoinHandle;
 
 use super::SOON;
+use super::join::{Position, join_lock};
 use super::lock::lock;
-use super::semaphore::has_waiter;
 use super::wait::still_waiting;
 use crate::case::check;
 use crate::earlier::earlier_node;
@@ -91,9 +91,7 @@ async fn take_turns(bench: &Bench, name: &LeaseName, first: &Node, later: &Node)
     let held = [of_first.try_acquire().await?, of_later.try_acquire().await?];
     is_refused(bench, &of_first, "a third permit of two").await?;
     is_refused(bench, &of_later, "a third permit of two").await?;
-    let both = waiting(bench, of_first.permits(2)).await?;
-    let is_queued = async || Ok(has_waiter(first, name).await?.then_some(()));
-    bench.until("the waiter is in the queue", SOON * 2, is_queued).await?;
+    let both = join_lock(bench, Position::FirstForPermits(first, name), of_first.permits(2)).await?;
     let [freed, kept] = held;
     freed.complete().await?;
     // An earlier client takes each entry of the queue for a waiter that needs one permit.

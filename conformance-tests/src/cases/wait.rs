@@ -9,9 +9,11 @@ use leasehold_core::{
 };
 use tokio::task::JoinHandle;
 
+use super::join::{Position, join, waiter};
 use super::{SOON, becomes_free};
 use crate::case::{check, check_until, in_time, take};
 use crate::checker::Property;
+use crate::fixtures::Observer;
 use crate::{Bench, Failed, Node, Op};
 
 /// An acquire on its way, in a task of its own.
@@ -36,17 +38,6 @@ pub(super) async fn still_waiting<E: std::error::Error>(
     let lease = acquire.await??;
     Err(Failed::new(format!("expected the waiter to keep waiting {when}, but it was granted"))
         .about([lease.name()]))
-}
-
-/// Until the acquire of `node` was refused and waits.
-pub(super) async fn waits(bench: &Bench, node: &Node) -> Result<(), Failed> {
-    let before = node.store.count(Op::Acquire);
-    // It is refused, subscribes, looks once more, and waits. That look must be answered: a release that overtakes it
-    // would be seen without any wake-up.
-    let is_waiting = || node.store.count(Op::Acquire) >= before.max(2) && node.store.is_idle();
-    bench.until_true("the acquire is refused and starts to wait", SOON, is_waiting).await?;
-    bench.settle().await;
-    Ok(())
 }
 
 /// I9: a release between a refused attempt and the call of `Waiter::wait` still wakes the waiter.
@@ -74,8 +65,7 @@ pub(crate) async fn release_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     // With a short TTL, the refresh of a queue entry would stand in for the notification.
-    let acquire = acquiring(&b, &name, b.settings().ttl(b.long_ttl()), Wait::Forever);
-    waits(&bench, &b).await?;
+    let acquire = waiter(&bench, &b, &name, b.settings().ttl(b.long_ttl())).await?;
     let acquire = still_waiting(acquire, "while the name is held").await?;
     a.release(&grant.claim()).await?;
     bench.until_true("the waiter is granted", SOON, || acquire.is_finished()).await?;
@@ -110,8 +100,7 @@ pub(crate) async fn lost_notifications_only_delay(bench: Bench) -> Result<(), Fa
     bench.excuse(Property::H9);
     let name = bench.name();
     let grant = a.grant(&name, a.ttl()).await?;
-    let acquire = acquiring(&b, &name, b.settings(), Wait::Forever);
-    waits(&bench, &b).await?;
+    let acquire = waiter(&bench, &b, &name, b.settings()).await?;
     a.release(&grant.claim()).await?;
     bench.until_true("the waiter is granted", a.ttl() + SOON, || acquire.is_finished()).await?;
     acquire.await??.release().await?;
@@ -180,10 +169,7 @@ pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Resu
     let name = bench.name();
     for _ in 0..TERMS {
         let lease = a.lease(&name, &a.settings()).await?;
-        let before = b.store.count(Op::Acquire);
-        let rival = acquiring(&b, &name, b.settings(), Wait::Forever);
-        // Refused, subscribed, and refused once more.
-        bench.until_true("the rival waits", SOON, || b.store.count(Op::Acquire) >= before + 2).await?;
+        let rival = waiter(&bench, &b, &name, b.settings()).await?;
         // Long enough that a yield is owed, in real and in virtual time.
         bench.pass(a.ttl()).await;
         let has_rival_finished = rival.is_finished();
@@ -314,16 +300,20 @@ pub(crate) async fn waiters_of_two_processes_are_all_granted(bench: Bench) -> Re
     let name = bench.name();
     let grant = a.grant(&name, a.long_ttl()).await?;
     let settings = a.settings().ttl(a.long_ttl());
-    let tasks: Vec<_> = (0..ROUNDS * 2)
-        .map(|i| {
-            let (client, name, settings) = ([&a, &b][i % 2].client.clone(), name.clone(), settings.clone());
-            tokio::spawn(async move {
-                client.acquire(&name, &settings, Wait::Forever).await?.release().await?;
-                Ok::<(), Failed>(())
-            })
-        })
-        .collect();
-    waits(&bench, &b).await?;
+    let take_a_turn = |node: &Node, observer: Observer| {
+        let (client, name, settings) = (node.client.clone(), name.clone(), settings.clone());
+        async move {
+            client.acquire_observed(&name, &settings, Wait::Forever, observer).await?.release().await?;
+            Ok::<(), Failed>(())
+        }
+    };
+    let mut tasks = Vec::new();
+    for node in [&a, &b] {
+        tasks.push(join(&bench, Position::Any, |observer| take_a_turn(node, observer)).await?);
+        // These wait in their client, behind the first.
+        tasks.extend((1..ROUNDS).map(|_| tokio::spawn(take_a_turn(node, Box::new(|_| {})))));
+    }
+    bench.settle().await;
     a.release(&grant.claim()).await?;
     let all = || tasks.iter().all(JoinHandle::is_finished);
     bench.until_true("all waiters are granted", SOON * 2 * ROUNDS as u32, all).await?;

@@ -10,11 +10,6 @@ fn released(store: &MemoryBackend, watchdog: &Watchdog) -> LeaseClient {
     LeaseClient::new(old.with_profile(MemoryBackend::PROFILE.with_shared(Declared::No)), watchdog)
 }
 
-async fn queued(store: &MemoryBackend, count: u64) {
-    let waiting = async || store.inspect(&name("job")).await.expect("answered").waiting == Some(count);
-    until("the waiters queue", waiting).await;
-}
-
 #[tokio::test]
 async fn a_reader_joins_the_group_of_an_earlier_release_in_either_store() {
     for is_in_target in [false, true] {
@@ -180,8 +175,7 @@ async fn readers_behind_a_waiting_writer_follow_it_together() {
         go(&stores.migration(), Goal::Start).await.expect("answered");
         let lock = || LeaseClient::new(stores.client(), &watchdog).lock("job").wait(WITHIN);
         let (first, writer, later) = (lock().shared().acquire().await.expect("it is free"), lock(), lock());
-        let writer = tokio::spawn(async move { writer.acquire().await });
-        queued(&stores.source, 1).await;
+        let writer = queued_writer(&stores.source, writer).await;
         let readers = futures_util::future::join_all([(); 2].map(|()| refused_reader(later.clone()))).await;
         first.release().await.expect("answered");
         let writer = writer.await.expect("no panic").expect("it is first");

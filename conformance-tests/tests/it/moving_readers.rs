@@ -1,5 +1,6 @@
 //! Read locks in each stage of a migration, between stores whose readers are native or form groups.
 
+use leasehold_conformance::fixtures::join_queue;
 use leasehold_core::{Error, ForceRelease, Grant, Inspection, Lease, LeaseAdmin, Lock, Mode};
 use tokio::task::JoinHandle;
 
@@ -47,6 +48,11 @@ async fn refused_reader(lock: Lock) -> JoinHandle<Result<Lease, Error>> {
     let reader = tokio::spawn(async move { lock.shared().acquire_observed(count).await });
     refusals.wait_for(|count| *count >= 3).await.expect("it waits for the writer");
     reader
+}
+
+/// Starts a writer, and returns once it is the only waiter in `store`.
+async fn queued_writer(store: &MemoryBackend, lock: Lock) -> JoinHandle<Result<Lease, Error>> {
+    join_queue(store, &name("job"), 1, |observer| async move { lock.acquire_observed(observer).await }).await
 }
 
 struct Fleet {
@@ -281,9 +287,7 @@ async fn readers_that_wait_behind_writers_hold_the_name_together() {
         };
         let within = Duration::from_secs(20);
         if writers == 2 {
-            let next = lock();
-            let next = tokio::spawn(async move { next.acquire().await });
-            tokio::time::timeout(within, queued(1)).await.expect("only the writer queues");
+            let next = queued_writer(&stores.source, lock()).await;
             writer.release().await.expect("answered");
             writer = next.await.expect("no panic").expect("it is first");
             tokio::time::timeout(within, queued(1)).await.expect("a reader queues");
@@ -468,12 +472,11 @@ async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
     let is_queued = async || stores.source.inspect(&name("job")).await.expect("answered").waiting == Some(1);
     let writer = write().acquire().await.expect("it is free");
     let read = LeaseClient::new(client.expect("a client"), &watchdog).lock("job").wait(within);
-    let (reader, next) = (refused_reader(read).await, write());
-    let next = tokio::spawn(async move { next.acquire().await });
-    until("the second writer queues", &is_queued).await;
+    let reader = refused_reader(read).await;
+    let next = queued_writer(&stores.source, write()).await;
     writer.release().await.expect("answered");
     let writer = next.await.expect("no panic").expect("it is first");
-    until("the reader queues", &is_queued).await;
+    until("the reader queues", is_queued).await;
     let sent = source.count(Op::Acquire);
     source.set_times(Op::Acquire, Fate::BreakReply, 1);
     until("it tries again", async || source.count(Op::Acquire) > sent + 1).await;
