@@ -7,8 +7,8 @@ use leasehold_core::{Error, Lease, LeaseName, Lock};
 use tokio::task::JoinHandle;
 
 use super::SOON;
+use super::join::{Position, join_lock};
 use super::lock::lock;
-use super::semaphore::has_waiter;
 use super::wait::still_waiting;
 use crate::case::check;
 use crate::earlier::earlier_node;
@@ -32,14 +32,10 @@ async fn is_refused(bench: &Bench, lock: &Lock, who: &str) -> Result<(), Failed>
 
 /// Starts an acquire, and returns once it was refused.
 async fn waiting(bench: &Bench, lock: Lock) -> Result<Waiting, Failed> {
-    let (refusals, mut refused) = tokio::sync::mpsc::unbounded_channel();
+    let (refusals, refused) = std::sync::mpsc::channel();
     let task = tokio::spawn(async move { lock.acquire_observed(move |_| _ = refusals.send(())).await });
-    // Not `until`: on a busy machine it uses up its virtual time during a reader's calls to facets, which it cannot see.
-    // The channel closes if the acquire ends.
-    let answer = bench.flowing(tokio::time::timeout(NOTICED * 2, refused.recv())).await;
-    if answer.map_err(|_| Failed::timing("the waiter is refused: not within 10s"))?.is_none() {
-        bench.until_true("the acquire ends", SOON, || task.is_finished()).await?;
-    }
+    let has_answer = || refused.try_recv().is_ok() || task.is_finished();
+    bench.until_true("the waiter is refused", SOON * 2, has_answer).await?;
     still_waiting(task, "for a lock that is held").await
 }
 
@@ -95,9 +91,7 @@ async fn take_turns(bench: &Bench, name: &LeaseName, first: &Node, later: &Node)
     let held = [of_first.try_acquire().await?, of_later.try_acquire().await?];
     is_refused(bench, &of_first, "a third permit of two").await?;
     is_refused(bench, &of_later, "a third permit of two").await?;
-    let both = waiting(bench, of_first.permits(2)).await?;
-    let is_queued = async || Ok(has_waiter(first, name).await?.then_some(()));
-    bench.until("the waiter is in the queue", SOON * 2, is_queued).await?;
+    let both = join_lock(bench, Position::FirstForPermits(first, name), of_first.permits(2)).await?;
     let [freed, kept] = held;
     freed.complete().await?;
     // An earlier client takes each entry of the queue for a waiter that needs one permit.
