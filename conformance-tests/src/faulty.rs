@@ -86,6 +86,8 @@ struct Control {
     begun: u64,
     /// When each call of a facet that is in flight began, by its number in `begun`.
     facet_calls: BTreeMap<u64, Instant>,
+    /// Calls of facets fail before they reach the store.
+    refuses_facets: bool,
     wakes_lost: bool,
     token: Option<Token>,
 }
@@ -164,8 +166,15 @@ impl Faulty {
         self.control().fates.entry(op).or_default().push_back((fate, u32::MAX));
     }
 
+    /// Refuses every write and every call of a facet, until [`Faulty::open`].
+    pub(crate) fn refuse_all(&self) {
+        [Op::Acquire, Op::Renew, Op::Release].into_iter().for_each(|op| self.set(op, Fate::Refuse));
+        self.control().refuses_facets = true;
+    }
+
     /// Lets the held requests and responses through, and clears all scheduled faults.
     pub fn open(&self) {
+        self.control().refuses_facets = false;
         self.control().fates.clear();
         self.inner.shared.opened.send_modify(|n| *n += 1);
     }

@@ -438,6 +438,8 @@ pub const CASES: &[Case] = cases! {
         => lock::max_hold_of_a_set_starts_at_its_last_grant;
     "lock/period_is_completed_once" needs [Fenced] proven_by [FailedRunCounts, PeriodNotRechecked]
         => lock::period_is_completed_once;
+    "lock/finished_work_is_recorded_after_an_outage" needs [Fenced] proven_by [RecordNotRetried]
+        => lock::finished_work_is_recorded_after_an_outage;
     "lock/keys_are_remembered_until_reset" needs [Fenced] proven_by [OlderKeysAreDropped]
         => lock::keys_are_remembered_until_reset;
     "lock/skewed_clock_repeats_no_period" needs [Fenced] proven_by [SlowClockRepeatsPeriod]

@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use leasehold::{LeaseClient, LeaseName, Settings, StepError, StepLog, Token};
@@ -137,6 +137,7 @@ async fn through_outage<T, F: Future<Output = Result<T, Failure>>>(
 ) -> Result<T, Failure> {
     let mut outage = Outage::new();
     loop {
+        let tried = Instant::now();
         let failure = match call().await {
             Err(failure) if is_patient => failure,
             result => return result,
@@ -154,7 +155,7 @@ async fn through_outage<T, F: Future<Output = Result<T, Failure>>>(
                 format_args!("waiting for a connection: {}", failure.message),
             );
         }
-        tokio::time::sleep(outage.next_pause(&failure)).await;
+        tokio::time::sleep(outage.next_pause(&failure, tried)).await;
     }
 }
 

@@ -53,12 +53,15 @@ impl Outage {
         self.backoff.pause() == PAUSE_MIN
     }
 
-    pub(crate) fn next_pause(&mut self, failure: &Failure) -> Duration {
-        self.backoff.longest = match failure.is_connection_limit {
-            true => PAUSE_MAX,
-            false => (self.began.elapsed() / PAUSE_DIVISOR).clamp(FAILOVER_PAUSE_MAX, PAUSE_MAX),
-        };
-        self.backoff.next_jittered()
+    /// The pause after a try that began at `tried`.
+    pub(crate) fn next_pause(&mut self, failure: &Failure, tried: Instant) -> Duration {
+        if failure.is_connection_limit {
+            self.backoff.longest = PAUSE_MAX;
+            return self.backoff.next_jittered();
+        }
+        self.backoff.longest = (self.began.elapsed() / PAUSE_DIVISOR).clamp(FAILOVER_PAUSE_MAX, PAUSE_MAX);
+        // A try that has timed out has paused enough.
+        self.backoff.next_jittered().saturating_sub(tried.elapsed())
     }
 }
 

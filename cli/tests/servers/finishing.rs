@@ -110,7 +110,8 @@ fn a_signal_ends_the_wait_for_a_release_and_for_a_record() {
 fn a_stop_during_an_outage_does_not_wait_for_its_end() {
     for command in ["run", "elect"] {
         let scene = Scene::new();
-        let run = scene.start("log", &[command, "--ttl", "10m", "j", "-c", &format!("trap 'exit 0' TERM; {JOB}")]);
+        let run =
+            scene.start("log", &[command, "--ttl", "10m", "j", "-c", &format!("trap 'exit 0' TERM; {JOB}")]);
         scene.cut_off();
         let began = Instant::now();
         assert!(run.signal(Signal::TERM));

@@ -7,6 +7,7 @@ mod any_store;
 mod conformance;
 mod cron_page;
 mod etcd;
+mod finishing;
 mod migration_mistakes;
 mod migration_page;
 mod mysql;

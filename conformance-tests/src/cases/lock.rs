@@ -197,6 +197,23 @@ pub(crate) async fn period_is_completed_once(bench: Bench) -> Result<(), Failed>
     Ok(())
 }
 
+/// Work that finished under a valid lease is recorded when the store returns, although the lease has expired by then.
+pub(crate) async fn finished_work_is_recorded_after_an_outage(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let job = a.client.lock(&name).ttl(a.ttl()).once_for("key");
+    let lease = take!(job.acquire().await?, Some(lease) => lease, "a new job was skipped");
+    let expired = lease.cancelled();
+    a.store.refuse_all();
+    let completing = tokio::spawn(job.complete(lease));
+    bench.until_true("the lease expires", a.ttl() + SOON, || expired.is_cancelled()).await?;
+    a.store.open();
+    joined(&bench, "the job is recorded", completing).await??;
+    let is_done = lock(&b, &name).once_for("key").is_done().await?;
+    check!(is_done, "expected the finished job to be recorded, but it would run again");
+    Ok(())
+}
+
 /// A name remembers more finished keys than one fenced value holds, until they are reset.
 pub(crate) async fn keys_are_remembered_until_reset(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;

@@ -7,9 +7,9 @@ use futures_util::{StreamExt, stream};
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::quorum::{Member, Restart};
 use leasehold_core::{
-    AcquireRequest, AuditLog, BackendError, Claim, Convert, Examine, Facets, Fenced, FencedStore,
-    FencedValue, Finding, ForceRelease, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Observe,
-    Page, Released, Thoroughness, Token, Verification, Watcher, async_trait,
+    AcquireRequest, AuditLog, BackendError, Claim, Convert, Effect, ErrorKind, Examine, Facets, Fenced,
+    FencedStore, FencedValue, Finding, ForceRelease, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseName,
+    Observe, Page, Released, Thoroughness, Token, Verification, Watcher, async_trait,
 };
 
 use super::FaultState;
@@ -23,6 +23,21 @@ pub(super) struct Counted {
 }
 
 impl Counted {
+    fn admit(&self) -> Result<(), BackendError> {
+        if !self.shared.control().refuses_facets {
+            return Ok(());
+        }
+        let message = "the connection was cut on purpose";
+        // why: the store has not seen the request.
+        Err(BackendError::new(
+            ErrorKind::Unavailable,
+            Effect::None,
+            self.store.profile().name,
+            "facet",
+            message,
+        ))
+    }
+
     pub(super) fn facets(&self) -> Facets<'_> {
         let mut facets = self.store.facets();
         facets.admin = facets.admin.and(Some(self));
@@ -66,6 +81,7 @@ macro_rules! counted {
         impl $trait for Counted {
             $(async fn $method(&self, $($arg: $type),*) -> Result<$output, BackendError> {
                 let _call = InFlight::begin(&self.shared);
+                self.admit()?;
                 self.store.facets().$facet.ok_or_else(|| self.store.missing())?.$method($($arg),*).await
             })*
 

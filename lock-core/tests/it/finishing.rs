@@ -53,7 +53,7 @@ impl World {
     }
 
     async fn is_taken(&self) -> bool {
-        self.witness.inspect_str("job").await.expect("it responds").is_taken()
+        self.witness.inspect_str("job").await.expect("it responds").holder().is_some()
     }
 
     /// Runs a job that ends just after an outage has begun.
@@ -126,7 +126,7 @@ async fn a_cancelled_record_continues_and_the_release_follows_it() -> Result<(),
     // The store is back, and the record has not been retried yet.
     world.fail_for(Duration::ZERO, ErrorKind::Unavailable);
     assert!(!world.is_done().await);
-    assert_eq!(lease.release().await?, Released::Released);
+    assert!(matches!(lease.release().await?, Released::Released));
     assert!(world.is_done().await, "the next holder would repeat the work");
     Ok(())
 }

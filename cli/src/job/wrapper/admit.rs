@@ -21,6 +21,7 @@ impl Wrapper<'_> {
         let (began, before) = (Instant::now(), *waited);
         let mut current: Option<Outage> = None;
         loop {
+            let tried = Instant::now();
             let result = step(*waited).await;
             let left = self.wait().saturating_sub(before + began.elapsed());
             let failure = match result {
@@ -41,7 +42,7 @@ impl Wrapper<'_> {
                 self.reporter.say(weight, "warning", fields, line);
             }
             self.systemd.enter(Phase::Outage);
-            self.unless_interrupted(tokio::time::sleep(outage.next_pause(&failure).min(left))).await?;
+            self.unless_interrupted(tokio::time::sleep(outage.next_pause(&failure, tried).min(left))).await?;
             *waited = before + began.elapsed();
         }
     }

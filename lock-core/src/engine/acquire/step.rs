@@ -322,7 +322,7 @@ impl WaitState {
             (_, Event::Granted) => self.granted(now),
             (_, Event::Failed { is_outage, since }) => {
                 self.record_failure(since);
-                self.failed(is_outage, now)
+                self.failed(is_outage, since, now)
             }
             (_, Event::Subscribed { .. } | Event::Done) => Action::Attempt,
         };
@@ -426,14 +426,17 @@ impl WaitState {
         now.since(first)
     }
 
-    fn failed(&mut self, is_outage: bool, now: BootTime) -> Action {
+    fn failed(&mut self, is_outage: bool, since: BootTime, now: BootTime) -> Action {
         self.acquire.lag = None;
         let outage = now.since(self.answered);
         if !is_outage || now >= self.deadline() || self.outage_limit.is_some_and(|limit| outage >= limit) {
             return Action::Fail;
         }
         self.backoff.longest = (outage / OUTAGE_BACKOFF_DIVISOR).clamp(BACKOFF_MAX, OUTAGE_BACKOFF_MAX);
-        Action::BackOff((now + self.backoff.next_jittered()).min(self.deadline()))
+        let pause = self.backoff.next_jittered();
+        // A request that has timed out counts as most of the pause, or the name would stay idle for both after a failover.
+        let spent = if since == BootTime::ZERO { Duration::ZERO } else { now.since(since) };
+        Action::BackOff((now + pause.saturating_sub(spent).max(pause.min(BACKOFF_MIN))).min(self.deadline()))
     }
 }
 
