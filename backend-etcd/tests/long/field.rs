@@ -1,11 +1,9 @@
 //! Faults that users of etcd have met, by their ids in `dev/evidence/field-cases.md`, which are about etcd alone.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{Lease, LeaseBackend, LeaseClient, Settings, Wait};
+use leasehold_core::{Lease, LeaseBackend, LeaseClient};
 use leasehold_etcd::etcd_client::Client;
-use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use crate::support::*;
@@ -13,20 +11,9 @@ use crate::support::*;
 /// Above all that a wait here takes, for slow machines.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// An acquire that waits: the store has refused it once when this returns.
-async fn waiting(fixture: &Fixture, text: &str, ttl: Duration) -> JoinHandle<Lease> {
-    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
-    let (name, refused) = (name(text), Arc::new(Notify::new()));
-    let task = tokio::spawn({
-        let refused = Arc::clone(&refused);
-        async move {
-            let tell = |_: &_| refused.notify_one();
-            let settings = Settings::new().ttl(ttl);
-            client.acquire_observed(&name, &settings, Wait::AtMost(PATIENCE), tell).await.expect("granted")
-        }
-    });
-    tokio::time::timeout(PATIENCE, refused.notified()).await.expect("refused beside a holder");
-    task
+/// Queues the fixture's client for the name `n`, as the only waiter that `rival` sees.
+async fn waiting(fixture: &Fixture, rival: &dyn LeaseBackend) -> JoinHandle<Lease> {
+    join_line(rival, &LeaseClient::new(fixture.backend.clone(), &fixture.watchdog), 1).await
 }
 
 /// The etcd lease under a name's key, as etcdctl writes it.
@@ -44,7 +31,7 @@ async fn a_waiter_whose_shared_lease_ends_is_granted_on_a_live_one() {
     let held = grant(&rival, "n", TTL).await;
     // What a grant to the waiter's process would join.
     grant(&fixture.backend, "other", TTL).await;
-    let waiting = waiting(&fixture, "n", TTL).await;
+    let waiting = waiting(&fixture, &rival).await;
     let shared = lease_of(&fixture, "other");
     assert_ne!(shared, lease_of(&fixture, "n"), "the holder has another");
     fixture.server.must(["lease", "revoke", &shared]);
@@ -67,7 +54,7 @@ async fn a_waiter_does_not_hear_its_neighbours() {
     let fixture = Fixture::new().await;
     let rival = fixture.rival().await;
     let held = grant(&rival, "n", TTL).await;
-    let waiting = waiting(&fixture, "n", TTL).await;
+    let waiting = waiting(&fixture, &rival).await;
     // Not by `etcdctl`, which takes longer for them all than the lease lives where the machine is busy.
     let others = Client::connect([fixture.server.addr().to_string()], None).await.expect("connect");
     let mut others = others.kv_client();

@@ -43,8 +43,7 @@ async fn a_hand_over_wakes_one_and_moves_up_another() {
     for n in 0..WAITERS {
         let (backend, client) = process(&fixture).await;
         backends.push(backend);
-        waiters.push(wait_in_line(&client));
-        stand_in_line(&fixture.backend, n as u64 + 1).await;
+        waiters.push(join_line(&fixture.backend, &client, n + 1).await);
     }
     let calls = || backends.iter().map(|backend| backend.counters().0).collect::<Vec<_>>();
     let before = calls();

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
+use leasehold_conformance::fixtures::{join_queue, until};
 use leasehold_core::{Error, Lease, LeaseBackend, LeaseClient, Lock, Released, RenewError, Watchdog};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
 use leasehold_record::RecordBackend;
@@ -89,22 +90,14 @@ async fn renewed(lease: &Lease) -> Result<(), RenewError> {
     }
 }
 
-async fn until_queued(client: &LeaseClient) {
-    let began = Instant::now();
-    while client.inspect_str("job").await.expect("inspected").waiting != Some(1) {
-        assert!(began.elapsed() < WITHIN, "the standby is not in the queue");
-        tokio::time::sleep(PAUSE).await;
-    }
-}
-
 #[tokio::test]
 async fn a_holder_and_its_standby_survive_a_failover() {
     let pair = Pair::start();
     let (first, second) = (client(pair.address.addr()).await, client(pair.address.addr()).await);
     let held = job(&first).acquire().await.expect("free");
     let (token, waiting) = (held.token(), job(&second));
-    let standby = tokio::spawn(async move { waiting.acquire().await });
-    until_queued(&first).await;
+    let acquire = |observer| async move { waiting.acquire_observed(observer).await };
+    let standby = join_queue(&**first.backend(), held.name(), 1, acquire).await;
     pair.until_replicated("SELECT HEX(version) FROM leasehold_records WHERE name = 'lease/job'");
 
     pair.crash();
@@ -116,7 +109,9 @@ async fn a_holder_and_its_standby_survive_a_failover() {
     let newcomer = client(pair.address.addr()).await;
     let refused = job(&newcomer).try_acquire().await;
     assert!(matches!(refused, Err(Error::Held { .. })), "{refused:?}");
-    until_queued(&newcomer).await;
+    let is_queued =
+        async || (newcomer.inspect_str("job").await.expect("inspected").waiting == Some(1)).then_some(());
+    until("the new primary has the standby's entry", WITHIN, is_queued).await;
     assert!(!standby.is_finished(), "the standby waits while the name is held");
 
     assert!(matches!(held.release().await, Ok(Released::Released)));

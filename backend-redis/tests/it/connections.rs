@@ -62,11 +62,7 @@ async fn readers_make_way_for_a_writer_that_keeps_no_connection() {
     let fixture = Fixture::with(RedisOptions::new().config("maxclients", "9"), |_| {}).await;
     let rival = fixture.rival().await;
     let held = granted(&rival, &reading("n", TTL)).await;
-    let waiting = wait(&fixture);
-    until("the writer has an entry", SOON, async || {
-        (rival.inspect(&name("n")).await.expect("inspected").waiting == Some(1)).then_some(())
-    })
-    .await;
+    let waiting = join_line(&rival, &LeaseClient::new(fixture.backend.clone(), &fixture.watchdog), 1).await;
     keeps(&fixture, 0).await;
     let later = attempt(&rival, &reading("n", TTL)).await;
     assert!(matches!(&later, Attempt::Held(seen) if seen.is_behind_writer), "{later:?}");

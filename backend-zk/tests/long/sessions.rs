@@ -178,15 +178,11 @@ async fn leases_and_waiters_outlive_a_restart() {
     let fixture = Fixture::new().await;
     let rival = fixture.rival().await;
     let held = lease(&rival.client, "n", LONG).await;
-    let waiting = tokio::spawn({
-        let client = fixture.client();
-        async move { client.acquire(&name("n"), &Settings::new().ttl(LONG), Wait::Forever).await }
-    });
-    let stands = async || {
-        let seen = rival.backend.inspect(&name("n")).await.ok()?;
-        (seen.waiting == Some(1)).then_some(())
+    let client = fixture.client();
+    let acquire = |observer| async move {
+        client.acquire_observed(&name("n"), &Settings::new().ttl(LONG), Wait::Forever, observer).await
     };
-    until("somebody waits", Duration::from_secs(10), stands).await;
+    let waiting = join_queue(&rival.backend, &name("n"), 1, acquire).await;
     fixture.server.restart().expect("it starts again");
     let valid = held.valid_until();
     until("a renewal", LONG, async || (held.valid_until() > valid).then_some(())).await;
