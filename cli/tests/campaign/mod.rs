@@ -42,23 +42,13 @@ pub(crate) use store::Meetings;
 pub(crate) use store::{Store, StoreFault};
 pub(crate) use verdict::Outcome;
 
+pub(crate) use crate::common::program::leasehold;
+
 /// Long enough for a job to be started, kept and killed on a loaded machine with a slow disk, short enough
 /// for many takeovers.
 pub(crate) const TTL: Duration = Duration::from_secs(2);
 /// Runs of the program at any time.
 const CONTENDERS: usize = 12;
-
-/// The program under test: this build's, or the one that `LEASEHOLD_TEST_PROGRAM` names.
-pub(crate) fn leasehold() -> Command {
-    let named = std::env::var_os("LEASEHOLD_TEST_PROGRAM");
-    let mut command = Command::new(named.unwrap_or_else(|| env!("CARGO_BIN_EXE_leasehold").into()));
-    // No test may reach the developer's cloud or cluster.
-    let is_ambient = |name: &str| name.starts_with("AWS_") || name.starts_with("KUBE");
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_ambient)) {
-        command.env_remove(name);
-    }
-    command
-}
 
 /// One run of the program: what it was to do, and what became of it.
 #[derive(Debug)]

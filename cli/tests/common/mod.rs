@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unreachable_pub)] // a module of every test file, each of which uses a part of it
 
+pub mod program;
 pub mod reading;
 
 use std::io::Read;
