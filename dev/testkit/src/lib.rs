@@ -31,6 +31,7 @@ mod deployments;
 pub mod etcd;
 #[cfg(feature = "events")]
 pub mod events;
+pub mod haproxy;
 mod hog;
 mod installed;
 pub mod kubernetes;

@@ -41,6 +41,10 @@ const NEEDS: &[(&str, &str, Tier)] = &[
     ("musl-gcc", "musl-tools", Tier::Release),
     ("buildah", "buildah", Tier::Release),
     ("nft", "nftables", Tier::AllSetups),
+    ("haproxy", "haproxy", Tier::AllSetups),
+    ("patroni", "patroni", Tier::AllSetups),
+    // Patroni accepts any one of several clients for its configuration store.
+    ("patroni", "python3-etcd", Tier::AllSetups),
 ];
 
 /// The packages that `tier` needs and this machine lacks.
@@ -143,6 +147,8 @@ fn apt(args: &[&str]) -> Result<(), String> {
     let status = Command::new("apt-get")
         .args(args)
         .env("DEBIAN_FRONTEND", "noninteractive")
+        // The tests start their own servers. With this, systemctl ignores a package's request to start its service.
+        .env("SYSTEMD_OFFLINE", "1")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .status()

@@ -11,6 +11,7 @@
 //!    whatever the test did to users and TLS.
 //! 5. [`PgBouncer`] stands between clients and a server, and gives each transaction another connection.
 //! 6. [`PostgresOptions::standby_of`] follows another server, and [`PostgresServer::promote`] has it take over.
+//!    [`Patroni`] runs a pair that does so by itself.
 //! 7. Dropped, the server and its backends are killed by their own pids, and its directory is removed.
 //!
 //! What can go wrong, and where it is handled:
@@ -22,12 +23,14 @@
 //!   system instead.
 
 mod options;
+mod patroni;
 mod pooler;
 mod server;
 mod template;
 
 pub use crate::redis::StartError;
 pub use options::PostgresOptions;
+pub use patroni::Patroni;
 pub use pooler::PgBouncer;
 pub use server::PostgresServer;
 pub use template::{program, remove_template};
