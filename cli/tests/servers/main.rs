@@ -2,11 +2,15 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../incident/mod.rs"]
+mod incident;
 
 mod any_store;
 mod conformance;
 mod cron_page;
 mod etcd;
+mod incident_judge;
+mod incidents;
 mod migration_mistakes;
 mod migration_page;
 mod mysql;
