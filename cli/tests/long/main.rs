@@ -6,6 +6,8 @@ mod campaign;
 mod clusters;
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../incident/mod.rs"]
+mod incident;
 #[cfg(feature = "postgres")]
 #[macro_use]
 #[path = "../sabotage/mod.rs"]
@@ -17,6 +19,7 @@ mod dist;
 mod doctor;
 mod failovers;
 mod history;
+mod incidents;
 mod migrate;
 mod not_released;
 mod otel;
@@ -42,6 +45,7 @@ mod rounds_s3;
 mod rounds_sqlite;
 mod rounds_zk;
 mod setup_faults;
+mod setup_incidents;
 mod slow_link;
 mod stock_servers;
 mod zk;

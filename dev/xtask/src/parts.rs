@@ -68,6 +68,7 @@ pub(crate) const PARTS: &[Part] = &[
     per_package(part("long", Tier::Full, 60, long, "fault tests of each store, the suite over TLS, models, request counts; needs micromamba")),
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
     part("campaigns", Tier::Full, 35, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen; needs micromamba"),
+    part("incidents", Tier::Full, 30, incidents, "a mixed workload with default timeouts while each store is out for 10 s and 40 s; takes a filter; needs micromamba"),
     part("mutants", Tier::Full, 20, mutants, "each mutant fails the case that is meant to catch it"),
     part("sim", Tier::Full, 30, sim, "deterministic simulation of client, watchdog and locks"),
     part("shuttle", Tier::Full, 6, shuttle, "the core's races under a randomised scheduler"),
@@ -211,6 +212,14 @@ fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = turn.ignored(|module| module.starts_with("rounds_") || module == "moving")?;
     jobs.iter_mut().for_each(|job| _ = job.command.env(campaigns::ROUNDS, campaigns::ROUNDS_SHORT));
     // One takes over half of two cores. Beside another, a reconnect can outlast a lease that only faults may end.
+    turn.run(jobs, 1).map(Done::Tests)
+}
+
+/// A row mostly sleeps, and takes about a third of a core. More at once would delay the handovers that the rows time.
+fn incidents(turn: &Turn<'_>) -> Result<Done, String> {
+    let cli = Turn { targets: &turn.targets.only(|target| target.folder == "cli"), ..*turn };
+    let mut jobs = cli.ignored(|module| module == "incidents")?;
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=6"));
     turn.run(jobs, 1).map(Done::Tests)
 }
 

@@ -110,9 +110,12 @@ pub(crate) fn run(options: Options) -> Outcome {
     let on_conda_servers =
         targets.only(|target| matches!(&*target.folder, "cli" | "backend-kubernetes" | "backend-s3"));
     if !on_conda_servers.is_empty()
-        && parts
-            .iter()
-            .any(|part| matches!(part.name, "long" | "campaigns" | "released" | "tls" | "dist" | "endurance"))
+        && parts.iter().any(|part| {
+            matches!(
+                part.name,
+                "long" | "campaigns" | "incidents" | "released" | "tls" | "dist" | "endurance"
+            )
+        })
     {
         needs::conda_servers()?;
     }
