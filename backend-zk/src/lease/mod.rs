@@ -11,6 +11,7 @@ pub(crate) mod kept;
 pub(crate) mod known;
 pub(crate) mod mark;
 pub(crate) mod moving;
+mod orphans;
 pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod renew;

@@ -98,14 +98,13 @@ async fn end(store: Weak<Store>, entry: Entry) {
             };
             match ended {
                 Ok(()) | Err(Failure::NoNode) => return store.table.remove(entry.place),
-                // The servers delete what it made.
-                Err(_) if session.is_over() => return store.table.remove(entry.place),
+                Err(_) if session.is_over() => return store.abandon(&entry),
                 Err(_) => {}
             }
         }
         let now = link.now();
         if now >= last {
-            store.table.remove(entry.place);
+            store.abandon(&entry);
             return retire(&store, session).await;
         }
         if !slept_until(&link.context, now + pauses.after(failures)).await {

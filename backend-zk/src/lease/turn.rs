@@ -95,7 +95,7 @@ impl Store {
             Ok((admitted, meta, is_current))
         };
         let ((line, token), meta, is_current) =
-            reading.await.map_err(|failure| self.waiter_error(place, failure))?;
+            reading.await.map_err(|failure| self.waiter_error(entry, failure))?;
         let entry = &Entry { token, ..entry.clone() };
         match line.decide(place) {
             Decision::Gone => {
@@ -127,9 +127,9 @@ impl Store {
     }
 
     /// The error for a waiter's failed call. A session that ended took the place with it, so nothing was granted.
-    fn waiter_error(&self, place: Place, failure: Failure) -> BackendError {
+    fn waiter_error(self: &Arc<Self>, entry: &Entry, failure: Failure) -> BackendError {
         if let Failure::SessionOver = failure {
-            self.table.remove(place);
+            self.abandon(entry);
             return session_over(OP);
         }
         failure.into_error(OP)
@@ -168,7 +168,7 @@ impl Store {
     /// The place is the first one: it is a grant once the servers have agreed that its session lives (I3), and that it
     /// was made under the present epoch and base.
     async fn take_turn(
-        &self,
+        self: &Arc<Self>,
         request: &AcquireRequest,
         entry: &Entry,
         give_up: BootTime,
@@ -178,7 +178,7 @@ impl Store {
         let meta = self.keys.meta();
         let beating = session.beat(&self.link, &self.keys, OP, give_up);
         let stat = async { self.link.call(OP, Does::Read, give_up, client.check_stat(&meta)).await };
-        let beat = beating.await.map_err(|failure| self.waiter_error(place, failure))?;
+        let beat = beating.await.map_err(|failure| self.waiter_error(entry, failure))?;
         if !beat.paths.contains(&entry.path) {
             self.table.remove(place);
             return Ok(Tried::Again);

@@ -1,0 +1,55 @@
+//! Unwanted nodes of sessions that this client has given up.
+//!
+//! The client counts a session as over after an outage that is longer than its timeout. Servers that restart or elect a leader
+//! give every session a full timeout again, so its nodes would block their names for that long.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use leasehold_backend_common::task::slept_until;
+
+use crate::conn::session::Key;
+use crate::core::Store;
+use crate::error::Failure;
+use crate::lease::table::Entry;
+
+const OP: &str = "end";
+/// The longest outage after which a node is still deleted.
+const OUTAGE_MAX: Duration = Duration::from_secs(300);
+const PAUSE: Duration = Duration::from_secs(1);
+
+impl Store {
+    /// Forgets an entry whose session is of no use, and deletes its node through another session when the servers respond.
+    pub(crate) fn abandon(self: &Arc<Self>, entry: &Entry) {
+        self.table.remove(entry.place);
+        // A name that is to stay taken is left to the servers.
+        if entry.keep_until <= self.link.now() && !self.keeps_ends.load(Ordering::Relaxed) {
+            let deleting = delete(Arc::downgrade(self), entry.session.key, entry.path.clone());
+            drop(self.link.context.io().spawn(deleting));
+        }
+    }
+}
+
+async fn delete(store: Weak<Store>, key: Key, path: String) {
+    let mut first = None;
+    while let Some(store) = store.upgrade().filter(|store| !store.link.is_closed()) {
+        let (link, tried) = (&store.link, store.link.now());
+        let give_up = link.give_up(Duration::MAX);
+        // A waiter needs this session anyway.
+        let deleted = match store.pool.join(link, OP, key, give_up).await {
+            Ok(session) => store.delete(&session, OP, &path, give_up).await,
+            Err(error) => Err(error.into()),
+        };
+        let may_stand = match deleted {
+            Err(Failure::Error(error)) => error.is_outage(),
+            other => matches!(other, Err(Failure::SessionOver)),
+        };
+        let is_late = tried.since(*first.get_or_insert(tried)) >= OUTAGE_MAX;
+        let context = link.context.clone();
+        drop(store);
+        if !may_stand || is_late || !slept_until(&context, tried + PAUSE).await {
+            return;
+        }
+    }
+}
