@@ -94,6 +94,13 @@ pub(crate) fn is_disk_full(error: &BackendError) -> bool {
     error.effect() == Effect::None && error.message() == DISK_FULL
 }
 
+const READ_ONLY: &str = "this server is read-only now and may be a standby; nothing was changed. The client reconnects to find the primary";
+
+/// Whether a write was refused by a server that is read-only.
+pub(crate) fn is_read_only(error: &BackendError) -> bool {
+    error.message() == READ_ONLY
+}
+
 const FULL: &str = "the server has no connection left (max_connections, or the CONNECTION LIMIT of this role or database); nothing was changed. Raise the limit, or find the clients in pg_stat_activity";
 
 /// What to do about objects of others in our schema.
@@ -173,11 +180,7 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
             Corrupt,
             "the tables of leasehold reject a valid row: something altered them. Nothing was changed",
         ),
-        "25006" => told(
-            Unavailable,
-            "this server is read-only now and may be a standby; nothing was changed. The client reconnects \
-             to find the primary",
-        ),
+        "25006" => told(Unavailable, READ_ONLY),
         "55P03" => told(Unavailable, LOCKED),
         "57014" => told(
             ErrorKind::Timeout,

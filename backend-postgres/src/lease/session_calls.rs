@@ -7,7 +7,7 @@ use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
 
 use crate::core::Store;
-use crate::error::{Does, ERRORS, Spoiled};
+use crate::error::{Does, ERRORS, Spoiled, is_read_only};
 use crate::lease::sessions::{Held, Seat};
 use crate::statements::PgQuery;
 
@@ -82,13 +82,15 @@ impl Store {
             *session = None;
             return Err(ERRORS.timed_out(op, Does::Write, self.now().since(started)));
         };
-        if failure.spoiled > Spoiled::Cancelled {
+        // The server may accept writes again before the lease expires. A real demotion ends the session anyway.
+        let keeps_lease = held.has_lease && is_read_only(&failure.error);
+        if failure.spoiled > Spoiled::Cancelled && !keeps_lease {
             *session = None;
         }
         if failure.spoiled == Spoiled::All {
             self.give_up_idle();
             // why: the server ends a session for its idleness when it works on no statement.
-            if failure.error.effect() == Effect::None {
+            if failure.error.effect() == Effect::None && !keeps_lease {
                 return Ok(None);
             }
         }
