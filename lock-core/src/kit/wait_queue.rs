@@ -7,6 +7,7 @@
 //! 2. The store grants a free name only to the first live entry, and removes that entry with the grant.
 //! 3. A release notifies the first waiter. Each refresh also checks the name, so a lost notification only costs time.
 //! 4. A waiter that gives up removes its entry. The entry of a dead waiter expires.
+//! 5. A join without a response may be applied when a frozen store returns. Its entry is removed again after the outage.
 
 use std::collections::HashSet;
 use std::fmt::{self, Debug};
@@ -21,7 +22,10 @@ use tokio::sync::watch;
 
 use crate::kit::backoff::Backoff;
 use crate::types::sync::MutexExt;
-use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter};
+use crate::{
+    AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, OwnerId,
+    PollWaiter,
+};
 
 /// Stores let a grant expire up to this much after the time that they report.
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
@@ -29,6 +33,11 @@ const EXPIRY_STEP: Duration = Duration::from_millis(1);
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
 /// The first pause after a failed refresh. It doubles up to the usual interval, so that a busy store gets no extra writes.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
+/// For how long a join without a response is expected to arrive.
+const LATE_JOIN_LIMIT: Duration = Duration::from_secs(300);
+/// The pause between two removals of such an entry: at least this, and this fraction of the outage.
+const LATE_JOIN_PAUSE: Duration = Duration::from_millis(500);
+const LATE_JOIN_PAUSE_DIVISOR: u32 = 64;
 
 /// The eight characters that stand for an owner in a queue and in notifications: the start of its ID in hexadecimal.
 pub fn queue_ticket(owner: &OwnerId) -> String {
@@ -80,6 +89,30 @@ impl QueueEntries {
         was_there
     }
 
+    /// Removes the entry that a late join may create, unless its owner has joined again.
+    async fn remove_late(self: Arc<Self>, queue: Arc<dyn WaitQueue>, claim: Claim, context: BackendContext) {
+        let began = context.now();
+        // The first removal that succeeds may have been sent during the outage too, and may have overtaken the join.
+        let mut removals = 0;
+        while removals < 2 {
+            let outage = context.now().since(began);
+            let until = context.now() + LATE_JOIN_PAUSE.max(outage / LATE_JOIN_PAUSE_DIVISOR);
+            context.sleep_until(until).await;
+            // Sleeps end early once the watchdog has stopped.
+            if context.now() < until
+                || outage > LATE_JOIN_LIMIT
+                || self.owners.locked().contains(&claim.owner)
+            {
+                return;
+            }
+            match queue.leave(&claim).await {
+                Ok(()) => removals += 1,
+                Err(error) if error.is_outage() => {}
+                Err(_) => return,
+            }
+        }
+    }
+
     /// Joins the queue of the request's name. Subscribe to notifications first.
     ///
     /// # Cancel safety
@@ -102,6 +135,7 @@ impl QueueEntries {
             retry_at: None,
             retry_pauses: Backoff::new(RETRY_PAUSE_MIN, ttl / 3),
             is_first: false,
+            may_join_late: false,
             backoff: None,
         };
         entry.refresh().await;
@@ -134,6 +168,8 @@ pub struct QueueEntry {
     retry_at: Option<BootTime>,
     retry_pauses: Backoff,
     is_first: bool,
+    /// A join has had no response.
+    may_join_late: bool,
     /// Set while the queue reports this waiter's turn, or fails, and attempts are refused all the same.
     backoff: Option<PollWaiter>,
 }
@@ -156,6 +192,7 @@ impl QueueEntry {
         });
         let joined = joining.await;
         self.joining = None;
+        self.may_join_late |= is_unanswered(&joined);
         let Ok(blocked_for) = joined else {
             self.retry_at = Some(self.context.now() + self.retry_pauses.next_pause());
             // The waiter polls, and its attempts report what is wrong.
@@ -242,21 +279,35 @@ impl QueueEntry {
     }
 
     fn remove_in_background(&mut self) -> Option<tokio::task::JoinHandle<()>> {
-        let joining = self.joining.take();
-        if !self.entries.remove(&self.claim.owner) && joining.is_none() {
+        let (joining, mut may_join_late) = (self.joining.take(), std::mem::take(&mut self.may_join_late));
+        let is_queued = self.entries.remove(&self.claim.owner) || joining.is_some();
+        if !is_queued && !may_join_late {
             return None;
         }
+        let (entries, context) = (Arc::clone(&self.entries), self.context.clone());
         let (queue, claim, counted) =
             (Arc::clone(&self.queue), self.claim.clone(), self.entries.leaving.subscribe());
         Some(self.context.io().spawn(async move {
             if let Some(joining) = joining {
-                let _ = joining.await;
+                may_join_late |= is_unanswered(&joining.await);
             }
-            // An entry that stays expires.
-            let _ = queue.leave(&claim).await;
+            if is_queued {
+                // An entry that stays expires.
+                let _ = queue.leave(&claim).await;
+            }
             drop(counted);
+            if may_join_late {
+                let io = context.io().clone();
+                drop(io.spawn(entries.remove_late(queue, claim, context)));
+            }
         }))
     }
+}
+
+fn is_unanswered(joined: &Result<Duration, BackendError>) -> bool {
+    joined.as_ref().is_err_and(|error| {
+        error.is_outage() && (error.effect() == Effect::Unknown || error.kind() == ErrorKind::Timeout)
+    })
 }
 
 impl Drop for QueueEntry {

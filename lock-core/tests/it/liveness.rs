@@ -263,6 +263,46 @@ async fn failed_refreshes_back_off_while_the_waiter_polls() -> Result<(), Error>
     Ok(())
 }
 
+/// Answers nothing until it thaws. Then it applies the removal that is under way, and after it a join that had timed out.
+struct FrozenQueue {
+    thaws: tokio::time::Instant,
+    has_entry: std::sync::Mutex<Option<bool>>,
+}
+
+#[async_trait]
+impl WaitQueue for FrozenQueue {
+    async fn join(&self, _: &Claim, _: Duration) -> Result<Duration, BackendError> {
+        Err(BackendError::new(ErrorKind::Timeout, Effect::None, "frozen", "waiter", "no response"))
+    }
+    async fn leave(&self, _: &Claim) -> Result<(), BackendError> {
+        if tokio::time::timeout(Duration::from_secs(2), tokio::time::sleep_until(self.thaws)).await.is_err() {
+            return Err(BackendError::new(
+                ErrorKind::Timeout,
+                Effect::None,
+                "frozen",
+                "leave",
+                "no response",
+            ));
+        }
+        let mut has_entry = self.has_entry.lock().unwrap();
+        *has_entry = Some(has_entry.is_none());
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_entry_that_a_frozen_store_creates_late_is_removed_within_two_seconds() {
+    let time = TestStore::on_tokio_clock();
+    let thaws = tokio::time::Instant::now() + Duration::from_secs(40);
+    let queue = Arc::new(FrozenQueue { thaws, has_entry: std::sync::Mutex::default() });
+    let context = time.watchdog().context();
+    let request = AcquireRequest::new(name("n"), OwnerId::random(), LIMIT, context.now());
+    drop(Arc::new(QueueEntries::default()).join(Arc::<FrozenQueue>::clone(&queue), &request, &context).await);
+    tokio::time::sleep_until(thaws + Duration::from_secs(2)).await;
+    assert_eq!(*queue.has_entry.lock().unwrap(), Some(false));
+    assert_eq!(Arc::strong_count(&queue), 1, "the removals have ended");
+}
+
 #[tokio::test]
 async fn a_period_is_not_recorded_after_a_forced_release() -> Result<(), Error> {
     let store = TestStore::new()?;
