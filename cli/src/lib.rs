@@ -53,7 +53,8 @@ struct Cli {
     config: Option<String>,
 
     /// Timeout of one store operation, including retries. Each attempt gets 40% of it, at least 2s, unless the URL
-    /// sets op_timeout or connect_timeout. If given, it also limits a whole list, inspect, gc or epoch raise
+    /// sets op_timeout or connect_timeout. If given, it also limits a whole list, inspect, gc or epoch raise, and
+    /// how long run waits for an outage to end
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s", help_heading = "Global options")]
     op_timeout: Duration,
     #[arg(skip)]

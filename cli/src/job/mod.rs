@@ -156,7 +156,7 @@ fn run_or_fail(
             systemd,
             op_timeout,
             is_timeout_given,
-            refused_at: std::sync::Mutex::default(),
+            reached_at: std::sync::Mutex::default(),
             period,
         };
         let ending = wrapper.run(&store, settings).await;

@@ -185,10 +185,6 @@ impl<'a> Judge<'a> {
         if !finished.is_some_and(|line| self.is_during(line)) {
             return self.report(Broken::NoRisk, run.id, "did not finish its work during the incident");
         }
-        if let Some(end) = end.filter(|end| end.what != "done") {
-            // A step's record is written from inside the job, which must stop before its lease expires. It may run again.
-            return self.stopped(run, end);
-        }
         let again =
             self.log.all("worked").find(|line| line.who != run.id && self.run_of(line).name == run.name);
         if let Some(again) = again {
@@ -201,7 +197,11 @@ impl<'a> Judge<'a> {
                 format!("finished, and {} repeated its work", again.who),
             );
         }
-        self.exits_with(run, run.code, Broken::ExitCode);
+        match end.filter(|end| end.what != "done") {
+            // A job waits for its step's record, and must stop before its lease expires.
+            Some(end) => self.stopped(run, end),
+            None => self.exits_with(run, run.code, Broken::ExitCode),
+        }
     }
 
     /// Whether the lease expired, and a successor that had left the run its head start began while it still tried to record.

@@ -38,6 +38,8 @@ const STARTS_AT_ONCE: usize = 4;
 const READY_WITHIN: Duration = Duration::from_secs(60);
 /// Just before the first renewal at the default TTL, which is the worst time for a holder.
 const WORST_AGE: Duration = Duration::from_secs(9);
+/// From a waiter's first refusal until it is in the queue. A denial of its first subscription counts as a mistake.
+const JOINED_AFTER: Duration = Duration::from_secs(2);
 /// From the store's failure to the end of the short jobs.
 const JOBS_END_AFTER: Duration = Duration::from_secs(1);
 /// For a server to restart on a busy machine.
@@ -81,6 +83,7 @@ pub(crate) fn meet(incident: &dyn Incident, length: &Length, limits: &[Limit]) -
     scene.start(Role::Stays, "ready");
     scene.start(Role::Waits, "waits");
     drop(turn);
+    scene.pass_time(boot_now() + JOINED_AFTER);
     // Holders that must stop are judged from the store's failure, which is more exact the younger their grants are.
     if lasting < DEFAULT_TTL {
         scene.pass_time(started + WORST_AGE);

@@ -320,7 +320,7 @@ fn who_waits_at_a_terminal_is_told_for_whom() {
 }
 
 #[test]
-fn a_configuration_that_is_no_file_is_refused_at_once() {
+fn a_configuration_that_is_no_file_is_reached_at_once() {
     let bench = Bench::new();
     let made = std::process::Command::new("mkfifo").arg(bench.scratch.join("leasehold.toml")).status();
     assert!(made.expect("mkfifo").success());

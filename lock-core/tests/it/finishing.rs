@@ -239,6 +239,21 @@ async fn a_history_that_fails_delays_an_exit_by_a_second_at_most() -> Result<(),
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_deposed_leader_outlasts_denials_for_a_minute_and_a_new_candidate_does_not() -> Result<(), Error> {
+    let world = World::new();
+    let leader = world.client.election("job").campaign().await?;
+    world.fail_for(S(40), ErrorKind::PermissionDenied);
+    leader.lost().await;
+    drop(leader);
+    assert!(matches!(timed(world.client.election("other").campaign()).await, (Err(_), 0)));
+    world.client.election("job").campaign().await?.resign().await?;
+
+    world.fail_for(FOREVER, ErrorKind::PermissionDenied);
+    assert!(matches!(timed(world.client.election("job").campaign()).await, (Err(_), 60)));
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiter_whose_lease_expires_before_its_work_waits_again() -> Result<(), Error> {
     let world = World::new();
     let held = world.witness.lock("job").acquire().await?;

@@ -122,6 +122,7 @@ impl Wrapper<'_> {
         let acquiring =
             async |waited| self.unless_interrupted(self.acquire(client, settings, waited, former)).await?;
         let lease = self.when_admitted(waited, acquiring).await?;
+        self.note_response();
         self.reporter.say(
             Weight::Detail,
             "granted",
@@ -271,7 +272,7 @@ impl Wrapper<'_> {
             let (refusals, ahead) = tokio::sync::watch::channel(0);
             let observe = |seen: &leasehold::Contention| {
                 refusals.send_replace(seen.largest_ahead);
-                self.note_refusal();
+                self.note_response();
                 former.inspect(|former| former.refused(seen));
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {

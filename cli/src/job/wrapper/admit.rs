@@ -28,10 +28,10 @@ impl Wrapper<'_> {
                 Err(failure) if !left.is_zero() => failure,
                 result => return result,
             };
-            // A refusal is a response, so the failure after it begins a new outage.
-            current.take_if(|outage| self.refused_at() > Some(outage.began));
+            // The failure after a response begins a new outage.
+            current.take_if(|outage| self.reached_at() > Some(outage.began));
             let outage = current.get_or_insert_with(Outage::new);
-            if !self.waits_out(&failure, outage) {
+            if !self.waits_out(&failure, outage, tried) {
                 return Err(failure);
             }
             if outage.is_new() {
@@ -47,15 +47,19 @@ impl Wrapper<'_> {
         }
     }
 
-    fn waits_out(&self, failure: &Failure, outage: &Outage) -> bool {
+    fn waits_out(&self, failure: &Failure, outage: &Outage, tried: Instant) -> bool {
         if failure.is_connection_limit {
+            return true;
+        }
+        // After a response to the same try, the library has already waited for the permissions.
+        if self.reached_at().is_some_and(|at| at < tried) && outage.may_be_rotation(failure) {
             return true;
         }
         if self.waits_through_outages() {
             return failure.is_outage || outage.may_be_demotion(failure);
         }
         // A plain run has no limit, so it has to report a store that is gone for good.
-        !self.is_timeout_given && self.refused_at().is_some() && outage.is_outlasted(failure)
+        !self.is_timeout_given && self.reached_at().is_some() && outage.is_outlasted(failure)
     }
 
     /// Whether an outage may take the whole wait, from the first connection on.
@@ -63,11 +67,12 @@ impl Wrapper<'_> {
         self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.op_timeout)
     }
 
-    pub(super) fn note_refusal(&self) {
-        *self.refused_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// The store has refused or granted the name.
+    pub(super) fn note_response(&self) {
+        *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
-    fn refused_at(&self) -> Option<Instant> {
-        *self.refused_at.lock().unwrap_or_else(PoisonError::into_inner)
+    fn reached_at(&self) -> Option<Instant> {
+        *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

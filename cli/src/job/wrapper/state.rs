@@ -46,8 +46,8 @@ pub(in crate::job) struct Wrapper<'a> {
     pub(in crate::job) op_timeout: Duration,
     /// Whether `op_timeout` is the user's, and so also limits the waits for an outage to end.
     pub(in crate::job) is_timeout_given: bool,
-    /// When the store last made this run wait.
-    pub(in crate::job) refused_at: std::sync::Mutex<Option<Instant>>,
+    /// When the store last refused or granted the name.
+    pub(in crate::job) reached_at: std::sync::Mutex<Option<Instant>>,
     /// The job and period of `--once-per` or `--once-for`.
     pub(in crate::job) period: std::sync::OnceLock<(leasehold::OncePer, leasehold::Period)>,
 }

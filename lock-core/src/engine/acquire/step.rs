@@ -174,6 +174,7 @@ pub(super) struct WaitState {
     backoff: Backoff,
     /// Whether the store has shown that the caller's permissions suffice for waiting.
     has_waited: bool,
+    has_subscribed: bool,
     /// The first and the last of the recent denials. Answers between them do not count: only writes may be denied.
     denials: Option<(BootTime, BootTime)>,
     /// The last action that was returned.
@@ -215,6 +216,7 @@ impl WaitState {
             has_failed_since: false,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             has_waited: false,
+            has_subscribed: false,
             denials: None,
             action: Action::Fail,
             acquire: Progress::default(),
@@ -264,6 +266,7 @@ impl WaitState {
 
     pub(super) fn step(&mut self, event: Event, now: BootTime) -> Action {
         let is_first_round = !self.acquire.was_refused;
+        self.has_subscribed |= matches!(event, Event::Subscribed { .. });
         self.action = match (self.action, event) {
             (_, Event::Start(role)) => {
                 self.acquire = Progress { role, ..Progress::default() };
@@ -298,7 +301,7 @@ impl WaitState {
                 Action::Wait(now + FIRST_WAIT)
             }
             (action, Event::Denied { since }) => {
-                self.has_waited &= !matches!(action, Action::Subscribe(_));
+                self.has_waited &= self.has_subscribed || !matches!(action, Action::Subscribe(_));
                 let is_outage = self.record_denial(now) < DENIAL_MAX && self.has_waited;
                 // The store responds, so the outage limit does not apply.
                 self.answered = now;
@@ -587,6 +590,14 @@ mod tests {
     fn a_reader_that_may_not_subscribe_does_not_retry() {
         let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
         expect(&mut attempting(Role::Reader, None), &[subscribing, (2, DENIED, Fail)]);
+    }
+
+    #[test]
+    fn a_waiter_that_has_subscribed_before_outlasts_a_denied_subscription() {
+        let mut state = attempting(Role::Lock, None);
+        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        expect(&mut state, &[subscribing, (1, Subscribed { is_blocked: true }, Attempt), subscribing]);
+        assert!(matches!(state.step(DENIED, at(2)), BackOff(_)));
     }
 
     #[test]

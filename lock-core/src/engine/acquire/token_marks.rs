@@ -31,6 +31,12 @@ struct Marks {
 }
 
 impl TokenMarks {
+    /// Whether the client was granted `name` recently.
+    pub(crate) fn knows(&self, name: &LeaseName) -> bool {
+        let marks = lock(&self.0);
+        marks.young.contains_key(name) || marks.old.contains_key(name)
+    }
+
     /// Remembers `token`, or returns the larger or equal one that was seen before.
     pub(crate) fn accept(&self, name: &LeaseName, token: Token) -> Result<(), Token> {
         let mut marks = lock(&self.0);

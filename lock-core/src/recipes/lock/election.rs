@@ -8,17 +8,18 @@ use futures_util::future::{Either, select};
 use futures_util::stream::{BoxStream, unfold};
 
 use super::{Error, Lock, Options, run_and_release};
+use crate::engine::acquire::DENIAL_MAX;
 use crate::engine::events;
 use crate::kit::watch::Watch;
 use crate::{
-    AcquireError, CancellationToken, HolderView, Inspection, Lease, LeaseClient, LeaseName, LeaseOver,
-    NameError, Settings,
+    AcquireError, CancellationToken, ErrorKind, HolderView, Inspection, Lease, LeaseClient, LeaseName,
+    LeaseOver, NameError, Settings,
 };
 
 /// How long a lost notification can delay an observer.
 const OBSERVE_REFRESH: Duration = Duration::from_secs(2);
-/// An observer's pause after an outage.
-const OBSERVE_RETRY: Duration = Duration::from_millis(500);
+/// The pause of an observer after an outage, and of a former leader after a denial.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// By default, a leader's work stops this fraction of the TTL, or of a shorter `max_hold`, before its lease ends.
 const STOP_MARGIN_DIVISOR: u32 = 10;
 
@@ -182,13 +183,25 @@ impl Election {
             options.settings.stop_margin = ttl.min(max_hold.unwrap_or(ttl)) / STOP_MARGIN_DIVISOR;
         }
         let lock = Lock::exclusive(self.name.clone(), options);
+        let client = &self.options.client;
+        let began = client.now();
         loop {
-            match lock.acquire().await {
-                Err(Error::Acquire(AcquireError::GrantedTooLate { .. }))
-                    if self.options.wait == Duration::MAX => {}
-                elected => return elected,
+            let elected = lock.acquire().await;
+            let (Err(Error::Acquire(error)), Duration::MAX) = (&elected, self.options.wait) else {
+                return elected;
+            };
+            if self.is_deposed_by(error) && client.now().since(began) < DENIAL_MAX {
+                client.0.watchdog.sleep_until(client.now() + RETRY_PAUSE).await;
+            } else if !matches!(error, AcquireError::GrantedTooLate { .. }) {
+                return elected;
             }
         }
+    }
+
+    /// Whether a former leader is denied. Its permissions have worked, so it outlasts their replacement as standbys do.
+    fn is_deposed_by(&self, error: &AcquireError) -> bool {
+        error.backend().is_some_and(|error| error.kind() == ErrorKind::PermissionDenied)
+            && self.name.as_ref().is_ok_and(|name| self.options.client.0.token_marks.knows(name))
     }
 
     /// As [`Election::campaign`], but withdraws and returns `None` once `stop` is cancelled.
@@ -246,7 +259,7 @@ impl Observer {
         let (client, name) = (&self.election.options.client, self.election.name.clone()?);
         let term = |seen: &Inspection| seen.holder().map(|leader| leader.token);
         if self.has_failed {
-            client.0.watchdog.sleep_until(client.now() + OBSERVE_RETRY).await;
+            client.0.watchdog.sleep_until(client.now() + RETRY_PAUSE).await;
         }
         let mut watch = match (self.watch.take(), &self.seen) {
             (Some(watch), Some(seen)) => Self::wait(watch, seen).await,
