@@ -6,8 +6,11 @@ metadata:
 spec:
   schedule: 0 2 * * *
   timeZone: Etc/UTC
+  # A run counts for the day on which its pod starts, so it must not start or retry too late.
+  startingDeadlineSeconds: 3600
   jobTemplate:
     spec:
+      activeDeadlineSeconds: 14400
       template:
         spec:
           serviceAccountName: leasehold
@@ -21,7 +24,7 @@ spec:
             - name: report
               # Your image, with leasehold in it.
               image: registry.example.com/app:1.0
-              command: [leasehold, run, --once-per, day, --tz, UTC, --wait, 2h, --max-hold, 1h, report, --, /opt/app/report.sh]
+              command: [leasehold, run, --once-per, day, --tz, UTC, --ttl, 2m, --wait, 2h, --max-hold, 1h, report, --, /opt/app/report.sh]
               env:
                 # The pod's own namespace.
                 - name: LEASEHOLD_STORE

@@ -36,7 +36,8 @@ spec:
         - name: scheduler
           # Your image, with leasehold in it.
           image: registry.example.com/app:1.0
-          command: [leasehold, elect, --metrics-listen, "0.0.0.0:9187", scheduler, --, /opt/app/scheduler]
+          # The TTL is three times the longest outage of the API server that the leader survives.
+          command: [leasehold, elect, --ttl, 2m, --metrics-listen, "0.0.0.0:9187", scheduler, --, /opt/app/scheduler]
           env:
             # The pod's own namespace.
             - name: LEASEHOLD_STORE
