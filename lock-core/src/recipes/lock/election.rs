@@ -12,8 +12,8 @@ use crate::engine::acquire::DENIAL_MAX;
 use crate::engine::events;
 use crate::kit::watch::Watch;
 use crate::{
-    AcquireError, CancellationToken, ErrorKind, HolderView, Inspection, Lease, LeaseClient, LeaseName,
-    LeaseOver, NameError, Settings,
+    AcquireError, BackendError, CancellationToken, ErrorKind, HolderView, Inspection, Lease, LeaseClient,
+    LeaseName, LeaseOver, NameError, Settings,
 };
 
 /// How long a lost notification can delay an observer.
@@ -186,21 +186,24 @@ impl Election {
         let client = &self.options.client;
         let began = client.now();
         loop {
-            let elected = lock.acquire().await;
-            let (Err(Error::Acquire(error)), Duration::MAX) = (&elected, self.options.wait) else {
-                return elected;
-            };
-            if self.is_deposed_by(error) && client.now().since(began) < DENIAL_MAX {
-                client.0.watchdog.sleep_until(client.now() + RETRY_PAUSE).await;
-            } else if !matches!(error, AcquireError::GrantedTooLate { .. }) {
-                return elected;
+            match lock.acquire().await {
+                Err(Error::Acquire(AcquireError::GrantedTooLate { .. }))
+                    if self.options.wait == Duration::MAX => {}
+                Err(Error::Backend(error))
+                    if self.is_deposed_by(&error) && client.now().since(began) < DENIAL_MAX =>
+                {
+                    client.0.watchdog.sleep_until(client.now() + RETRY_PAUSE).await;
+                }
+                elected => return elected,
             }
         }
     }
 
-    /// Whether a former leader is denied. Its permissions have worked, so it outlasts their replacement as standbys do.
-    fn is_deposed_by(&self, error: &AcquireError) -> bool {
-        error.backend().is_some_and(|error| error.kind() == ErrorKind::PermissionDenied)
+    /// Whether a former leader without a limit on its wait is denied. Its permissions have worked, so it outlasts their
+    /// replacement as standbys do.
+    fn is_deposed_by(&self, error: &BackendError) -> bool {
+        error.kind() == ErrorKind::PermissionDenied
+            && self.options.wait == Duration::MAX
             && self.name.as_ref().is_ok_and(|name| self.options.client.0.token_marks.knows(name))
     }
 
