@@ -161,7 +161,9 @@ impl Store {
             // A defect for the tests: any owner's record is good enough for a renewal.
             let is_anybodys = leasehold_core::mutant!(EtcdRenewIgnoresOwner) && op == "renew";
             // After a forced release, a late copy of the acquire can create the key again, with another token.
-            let is_same_key = created.is_none_or(|created| created == found.created);
+            // A claim with that token is of a later grant, which its owner got through another client.
+            let is_same_key =
+                created.is_none_or(|created| created == found.created) || claim.token == Some(found.token);
             (found.record.owner == Some(claim.owner) && is_same_key) || is_anybodys
         };
         let mine = found.filter(is_mine);

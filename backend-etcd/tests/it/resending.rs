@@ -123,6 +123,20 @@ async fn a_late_copy_of_an_acquire_undoes_no_forced_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_its_token_renews_a_later_grant_to_the_same_owner() {
+    let fixture = Fixture::new().await;
+    let rival = fixture.rival().await;
+    for (text, is_later) in [("later", true), ("earlier", false)] {
+        let asked = request(text, TTL);
+        let first = granted(&fixture.backend, &asked).await;
+        release(&rival, &first).await;
+        let second = granted(&rival, &asked).await;
+        let answer = renew(&fixture.backend, if is_later { &second } else { &first }).await;
+        assert_eq!(matches!(answer, RenewAnswer::Renewed { .. }), is_later, "{text}: {answer:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_raise_adds_one_epoch() {
     let fixture = Fixture::new().await;
     let late = withhold_reply(&fixture, "leasehold/meta");
