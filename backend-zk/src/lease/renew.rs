@@ -102,6 +102,10 @@ impl Store {
                 // A defect for the tests: whoever has the session, has the node.
                 let is_there =
                     beat.paths.contains(&entry.path) || leasehold_core::mutant!(ZkBeatProvesTheNode);
+                // The node may have moved to another session while the heartbeat waited for a connection.
+                if !is_there && entry.session.is_retired() {
+                    return (at, self.renew_elsewhere(asked, &entry, give_up).await);
+                }
                 if !is_there {
                     self.table.remove(entry.place);
                     return (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, give_up).await));
