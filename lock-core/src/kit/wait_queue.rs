@@ -22,10 +22,7 @@ use tokio::sync::watch;
 
 use crate::kit::backoff::Backoff;
 use crate::types::sync::MutexExt;
-use crate::{
-    AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, OwnerId,
-    PollWaiter,
-};
+use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter};
 
 /// Stores let a grant expire up to this much after the time that they report.
 const EXPIRY_STEP: Duration = Duration::from_millis(1);
@@ -304,10 +301,9 @@ impl QueueEntry {
     }
 }
 
+/// The error's effect does not tell: a join changes no grant, so stores report it as a read.
 fn is_unanswered(joined: &Result<Duration, BackendError>) -> bool {
-    joined.as_ref().is_err_and(|error| {
-        error.is_outage() && (error.effect() == Effect::Unknown || error.kind() == ErrorKind::Timeout)
-    })
+    joined.as_ref().is_err_and(BackendError::is_outage)
 }
 
 impl Drop for QueueEntry {

@@ -272,7 +272,7 @@ struct FrozenQueue {
 #[async_trait]
 impl WaitQueue for FrozenQueue {
     async fn join(&self, _: &Claim, _: Duration) -> Result<Duration, BackendError> {
-        Err(BackendError::new(ErrorKind::Timeout, Effect::None, "frozen", "waiter", "no response"))
+        Err(BackendError::new(ErrorKind::Unavailable, Effect::None, "frozen", "waiter", "no response"))
     }
     async fn leave(&self, _: &Claim) -> Result<(), BackendError> {
         if tokio::time::timeout(Duration::from_secs(2), tokio::time::sleep_until(self.thaws)).await.is_err() {
