@@ -104,7 +104,7 @@ class Block:
         # Interrupted work may still have requests in flight, so `lock_delay` applies.
         if error is not None and not isinstance(error, Exception):
             self.held.mark_cut_off()
-            _stopping.note(error)
+        _stopping.note(error)
         return was_open and not self.held.is_inherited()
 
     @contextmanager

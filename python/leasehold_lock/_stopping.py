@@ -1,24 +1,30 @@
 """Whether the program may have been told to stop, and so must not wait for the end of an outage."""
 
+import asyncio
+import os
 import signal
 import sys
 
-# Well within the 30 s that Kubernetes allows a pod to stop, in seconds.
-_STOP_TIMEOUT = 5.0
+# In seconds. With the library's last second, it is well within the 30 s that Kubernetes allows a pod to stop.
+_STOP_TIMEOUT = 4.0
 
-_was_interrupted = False
+_may_be_stopping = False
 
 
 def note(error: BaseException | None) -> None:
-    """Remembers a Ctrl-C that has passed through this package, because the program may catch it."""
-    global _was_interrupted
-    if isinstance(error, KeyboardInterrupt):
-        _was_interrupted = True
+    """Remembers a sign of a stop, because the program may catch the error, and asyncio removes its handlers."""
+    global _may_be_stopping
+    # Python does not tell whether a handler has run, so a program that has one counts as stopping.
+    # Under asyncio, Ctrl-C arrives as a cancellation.
+    _may_be_stopping = (
+        _may_be_stopping
+        or isinstance(error, (KeyboardInterrupt, asyncio.CancelledError))
+        or callable(signal.getsignal(signal.SIGTERM))
+    )
 
 
 def flush_timeout() -> float | None:
     """How long closing and exiting wait for pending writes; None leaves that to the library."""
-    unhandled = getattr(sys, "last_value", None)
-    is_interrupted = _was_interrupted or isinstance(sys.exc_info()[1] or unhandled, KeyboardInterrupt)
-    # Python does not tell whether a handler has run, so a program that has one counts as stopping.
-    return _STOP_TIMEOUT if is_interrupted or callable(signal.getsignal(signal.SIGTERM)) else None
+    note(sys.exc_info()[1] or getattr(sys, "last_value", None))
+    # A long wait inside `leasehold run` would cost that run its lease, although its work has finished.
+    return _STOP_TIMEOUT if _may_be_stopping or "LEASEHOLD_HELD" in os.environ else None

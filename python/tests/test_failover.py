@@ -66,6 +66,37 @@ def test_a_stop_does_not_wait_for_the_end_of_an_outage(redis_url, name, stop):
         assert "exiting without the release of" in process.stderr.read()
 
 
+ASYNC_HOLDER = """
+    import asyncio, signal, sys
+    import leasehold_lock as lh
+
+    async def main():
+        stop = asyncio.Event()
+        if sys.argv[3:]:
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop.set)
+        async with lh.Client(sys.argv[1]).lock(sys.argv[2], ttl=600):
+            print("held")
+            await stop.wait()
+
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        asyncio.run(main())
+    except KeyboardInterrupt:
+        pass
+"""
+
+
+@pytest.mark.parametrize("stop", [signal.SIGINT, signal.SIGTERM])
+def test_a_stop_under_asyncio_does_not_wait_for_the_end_of_an_outage(redis_url, name, stop):
+    handler = ["handle"] if stop == signal.SIGTERM else []
+    with Proxy(redis_url) as proxy, script(ASYNC_HOLDER, proxy.url, name, *handler) as process:
+        assert hear(process) == "held"
+        proxy.cut()
+        process.send_signal(stop)
+        process.wait(LIMIT)
+        assert "exiting without the release of" in process.stderr.read()
+
+
 def test_close_takes_a_timeout_and_logs_what_it_gives_up(connect, redis_url, name, caplog):
     with Proxy(redis_url) as proxy:
         client = connect(proxy.url)
