@@ -163,22 +163,27 @@ async fn through_outage<T, F: Future<Output = Result<T, Failure>>>(
 async fn spooled(spool: Option<&Spool>, log: &StepLog, key: &str, result: &[u8]) -> Result<(), StepError> {
     let mut recording = pin!(log.record(key, result));
     let Some(spool) = spool else { return recording.await };
-    if let Ok(recorded) = tokio::time::timeout(SPOOL_AFTER, &mut recording).await {
-        return recorded;
-    }
     let (key, value) = log.entry(key, result)?;
-    spool.set(&key, Some(&value));
-    recording.await.inspect(|()| spool.set(&key, None))
+    let recorded = match tokio::time::timeout(SPOOL_AFTER, &mut recording).await {
+        Ok(recorded) => recorded,
+        Err(_) => {
+            spool.set(&key, Some(&value));
+            recording.await
+        }
+    };
+    // Also after a fast record, because an earlier attempt at this step may have left an entry.
+    recorded.inspect(|()| spool.set(&key, None))
 }
 
-/// Ends the wait for a failing record at a given `--op-timeout`, though not before the default TTL.
+/// Ends the wait for a failing record at a given `--op-timeout`, though not before one TTL.
 async fn limited(
     target: Target<'_>,
     client: &LeaseClient,
     recording: impl Future<Output = Result<(), StepError>>,
 ) -> Result<(), StepError> {
     let given_up = async {
-        tokio::time::sleep(target.op_timeout.max(Settings::TTL)).await;
+        let ttl = crate::context::job_env::ttl().unwrap_or(Settings::TTL);
+        tokio::time::sleep(target.op_timeout.max(ttl)).await;
         outage::record_fails(client).await
     };
     tokio::select! {

@@ -36,6 +36,11 @@ pub(crate) fn token_of_job() -> Result<Token, Failure> {
         .map_err(|e| Failure::usage(format_args!("LEASEHOLD_TOKEN: {e}")))
 }
 
+/// The TTL of the enclosing run.
+pub(crate) fn ttl() -> Option<std::time::Duration> {
+    var("LEASEHOLD_TTL_MS").parse().ok().map(std::time::Duration::from_millis)
+}
+
 pub(crate) fn has_permit_names() -> bool {
     var(PERMIT_NAMES_VAR) == "1"
 }

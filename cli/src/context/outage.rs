@@ -1,5 +1,6 @@
 //! How `run` and `step` wait through an outage of their store.
 
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use leasehold::{Backoff, LeaseClient, PendingWrite, WriteKind};
@@ -25,12 +26,18 @@ const POLL: Duration = Duration::from_millis(100);
 /// One outage, from its first failure.
 pub(crate) struct Outage {
     pub(crate) began: Instant,
+    /// Its first denial, or its first response from a replica.
+    doubted: OnceLock<Instant>,
     backoff: Backoff,
 }
 
 impl Outage {
     pub(crate) fn new() -> Self {
-        Outage { began: Instant::now(), backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX) }
+        Outage {
+            began: Instant::now(),
+            doubted: OnceLock::new(),
+            backoff: Backoff::new(PAUSE_MIN, PAUSE_MAX),
+        }
     }
 
     /// Whether `failure` may be a failover that is worth waiting for, for a command without a limit of its own.
@@ -40,12 +47,16 @@ impl Outage {
 
     /// Whether the address may lead to a primary that has just been demoted.
     pub(crate) fn may_be_demotion(&self, failure: &Failure) -> bool {
-        failure.is_replica && self.began.elapsed() < DOUBT_MAX
+        failure.is_replica && self.is_in_doubt()
     }
 
     /// Whether permissions that have worked may be in the middle of their replacement.
     pub(crate) fn may_be_rotation(&self, failure: &Failure) -> bool {
-        failure.ending == Exit::Permission.into() && self.began.elapsed() < DOUBT_MAX
+        failure.ending == Exit::Permission.into() && self.is_in_doubt()
+    }
+
+    fn is_in_doubt(&self) -> bool {
+        self.doubted.get_or_init(Instant::now).elapsed() < DOUBT_MAX
     }
 
     /// Whether it has not paused yet.

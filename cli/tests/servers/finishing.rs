@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::RedisServer;
 use leasehold_testkit::{Proc, eventually};
-use rustix::process::Signal;
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::common::{Bench, SOON, finish_started};
 
@@ -150,6 +150,67 @@ fn a_finished_step_is_recorded_although_the_outage_stops_its_job() {
     scene.exits_with(76, "first", first);
     scene.exits_with(0, "second", scene.start("second", &job));
     assert_eq!(scene.runs(), 1, "{}", scene.bench.scratch.read("first"));
+}
+
+#[test]
+fn a_hangup_does_not_end_the_wait_for_a_record() {
+    let scene = Scene::new();
+    let run = scene.start("log", &["run", "--ttl", "10m", "--once-for", "k", "j", "-c", JOB]);
+    scene.end_job_in_an_outage();
+    scene.wait_until_said("log", "waiting for the record");
+    assert!(run.signal(Signal::HUP));
+    // Longer than a stop would take.
+    std::thread::sleep(Duration::from_secs(3));
+    scene.proxy.accept();
+    scene.exits_with(0, "log", run);
+}
+
+#[test]
+fn a_stop_as_the_store_returns_repeats_no_step_of_a_periodic_job() {
+    let scene = Scene::new();
+    let script = format!(r#""$L" step j mail -- sh -c 'echo >>mailed'; {JOB}"#);
+    let job = |key| ["run", "--steps", "billing", "--once-for", key, "j", "-c", &script];
+    let first = scene.start("first", &job("k"));
+    scene.end_job_in_an_outage();
+    scene.wait_until_said("first", "waiting for the record");
+    assert!(first.signal(Signal::TERM));
+    scene.proxy.accept();
+    scene.exits_with(0, "first", first);
+    for (key, mails) in [("k", 1), ("next", 2)] {
+        scene.exits_with(0, key, scene.start(key, &job(key)));
+        assert_eq!(scene.bench.scratch.read("mailed").lines().count(), mails, "{key}");
+    }
+}
+
+#[test]
+fn a_nested_run_does_not_keep_its_job_waiting_for_a_release() {
+    let scene = Scene::new();
+    let script = format!(r#""$L" run --ttl 10m inner -c '{JOB}' && echo >ended"#);
+    let run = scene.start("log", &["run", "--ttl", "10m", "outer", "-c", &script]);
+    scene.end_job_in_an_outage();
+    scene.bench.written("ended");
+    scene.proxy.accept();
+    scene.exits_with(0, "log", run);
+}
+
+#[test]
+fn a_step_that_was_given_up_does_not_replace_the_record_of_its_repeat() {
+    let scene = Scene::new();
+    let script = format!(
+        r#""$L" step -o j id -- sh -c '{JOB}; echo first' >/dev/null & echo $! >pid
+        until [ -e back ]; do sleep 0.05; done; "$L" step -o j id -- echo second >/dev/null; exit 3"#
+    );
+    let run = scene.start("log", &["run", "--ttl", "10m", "--steps", "billing", "j", "-c", &script]);
+    scene.end_job_in_an_outage();
+    scene.wait_until_said("log", "waiting for the record");
+    let step = scene.bench.scratch.read("pid").trim().parse().ok().and_then(Pid::from_raw).expect("a pid");
+    kill_process(step, Signal::KILL).expect("it is running");
+    scene.proxy.accept();
+    std::fs::write(scene.bench.path("back"), "").expect("written");
+    scene.exits_with(3, "log", run);
+    let resumed = ["run", "--steps", "billing", "j", "-c", r#""$L" step -o j id -- echo third >output"#];
+    scene.exits_with(0, "resumed", scene.start("resumed", &resumed));
+    assert_eq!(scene.bench.scratch.read("output"), "second\n");
 }
 
 #[test]

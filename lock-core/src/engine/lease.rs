@@ -378,12 +378,15 @@ impl Lease {
     }
 
     /// For work that has just ended under a valid lease: asks the store whether it has taken the lease away, which shows only
-    /// at a renewal. A store that does not respond counts as no. Public for the CLI.
+    /// at a renewal. Returns whether the store has responded. Public for the CLI.
+    ///
+    /// # Errors
+    /// The loss.
     #[doc(hidden)]
-    pub async fn unnoticed_loss(&self) -> Option<LeaseOver> {
+    pub async fn confirm(&self) -> Result<bool, LeaseOver> {
         match self.renew().await {
-            Err(RenewError::Over(over)) if !over.state.has_run_out() => Some(over),
-            _ => None,
+            Err(RenewError::Over(over)) if !over.state.has_run_out() => Err(over),
+            renewed => Ok(renewed.is_ok()),
         }
     }
 

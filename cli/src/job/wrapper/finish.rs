@@ -4,39 +4,41 @@
 
 use std::time::Duration;
 
-use leasehold::{Lease, LeaseClient, LeaseState, StepLog, Watchdog, WriteKind};
+use leasehold::{BackendError, Lease, LeaseClient, LeaseState, StepError, StepLog, Watchdog, WriteKind};
 use serde_json::json;
 
 use super::Wrapper;
+use super::behind::FrontSays;
 use super::outcome::Outcome;
+use super::stop;
 use crate::context::outage;
 use crate::context::step_spool::Spool;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Weight;
 
-impl Wrapper<'_> {
-    /// Asks the store before a job is recorded as finished. A job that checks its lease may have stopped cleanly because of
-    /// a forced release.
-    pub(super) async fn unnoticed_loss(&self, lease: &Lease, outcome: &Outcome) -> Option<LeaseState> {
-        if outcome.ending() != Ending::Command(0) || (self.period().is_none() && self.args.steps.is_none()) {
-            return None;
-        }
-        Some(lease.unnoticed_loss().await?.state)
-    }
+/// Time for one more attempt of a failing record before it is given up.
+const LAST_RETRY: Duration = Duration::from_millis(700);
 
+impl Wrapper<'_> {
     /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,
-    /// whatever it exits with.
+    /// whatever it exits with. Returns the lease's state instead if the store had taken it away.
     pub(super) async fn record_finish(
         &self,
         client: &LeaseClient,
         lease: &Lease,
         outcome: &Outcome,
         spool: Option<Spool>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<LeaseState>, Failure> {
         let has_succeeded = outcome.ending() == Ending::Command(0);
-        if has_succeeded && !outcome.was_stopped {
-            self.finish_steps(client, lease).await?;
-            return self.mark_done(client, lease).await;
+        if has_succeeded && (self.period().is_some() || self.args.steps.is_some()) {
+            // A job that checks its lease may have stopped cleanly because of a forced release.
+            let is_confirmed = match lease.confirm().await {
+                Ok(is_confirmed) => is_confirmed,
+                Err(over) => return Ok(Some(over.state)),
+            };
+            if !outcome.was_stopped {
+                return self.record_success(client, lease, is_confirmed).await.map(|()| None);
+            }
         }
         self.record_spooled(client, lease, spool).await;
         let consequence = match (self.steps_job(), self.period()) {
@@ -44,20 +46,46 @@ impl Wrapper<'_> {
             (None, Some(period)) if has_succeeded => {
                 format!("its period ({}) is not recorded as done", period.label)
             }
-            _ => return Ok(()),
+            _ => return Ok(None),
         };
         self.warn_of_job(lease, &format!("the command was stopped, so {consequence}"));
-        Ok(())
+        Ok(None)
+    }
+
+    /// Under a lease that was just renewed, the log goes first: after a crash in between, a repeated job is better than
+    /// skipped steps in the next period. In an outage the period goes first, because a successor may start in between.
+    async fn record_success(
+        &self,
+        client: &LeaseClient,
+        lease: &Lease,
+        is_confirmed: bool,
+    ) -> Result<(), Failure> {
+        if is_confirmed {
+            self.finish_steps(client, lease).await?;
+            return self.mark_done(client, lease).await;
+        }
+        let Err(failure) = self.mark_done(client, lease).await else {
+            return self.finish_steps(client, lease).await;
+        };
+        if outage::awaited(client).any(|write| write.kind == WriteKind::Record) {
+            // The period may still be recorded before the exit. Once started, the deletion follows it in the background.
+            let _ = tokio::time::timeout(Duration::ZERO, self.finish_steps(client, lease)).await;
+        }
+        Err(failure)
     }
 
     async fn finish_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
         let Some(job) = self.steps_job() else { return Ok(()) };
         let deleted = self.recorded(client, StepLog::delete(client, lease.name(), lease.token(), &job)).await;
         deleted.map_err(|e| {
-            Failure::new(
-                Exit::Internal,
-                format_args!("the command succeeded, and the log of its steps could not be deleted ({e}): the next run of the job {job:?} skips them. Run it once with `true` as its command"),
-            )
+            let consequence = match e {
+                StepError::Stale(_) => "a later run has taken over the job".to_owned(),
+                _ => format!(
+                    "the next run of the job {job:?} skips them. Run it once with `true` as its command"
+                ),
+            };
+            let message = "the command succeeded, and the log of its steps could not be deleted";
+            Failure::new(Exit::Internal, format_args!("{message} ({e}): {consequence}"))
         })
     }
 
@@ -86,11 +114,11 @@ impl Wrapper<'_> {
     }
 
     /// Waits for a record. A stop or a given timeout ends the wait only for an outage: a store that responds gets to finish.
-    async fn recorded<E: std::fmt::Display>(
+    async fn recorded<E: From<BackendError>>(
         &self,
         client: &LeaseClient,
         recording: impl Future<Output = Result<(), E>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), E> {
         let given_up = async {
             // Never before one TTL, because a repeated job costs more than a late exit.
             let timeout = tokio::time::sleep(self.op_timeout.max(self.args.ttl));
@@ -98,19 +126,24 @@ impl Wrapper<'_> {
                 () = self.told_to_stop() => {}
                 () = timeout, if self.is_timeout_given => {}
             }
+            // That error may be older than the store's return.
+            outage::record_fails(client).await;
+            tokio::time::sleep(LAST_RETRY).await;
             outage::record_fails(client).await
         };
         tokio::select! {
             biased;
-            recorded = outage::reporting(client, self.reporter, recording) => recorded.map_err(|e| e.to_string()),
-            error = given_up => Err(error.to_string()),
+            recorded = outage::reporting(client, self.reporter, recording) => recorded,
+            error = given_up => Err(error.into()),
         }
     }
 
     /// Waits for the release and the history, and closes the store. Returns whether nothing can be held for this run any more.
     pub(super) async fn close(&self, client: &LeaseClient, watchdog: &Watchdog) -> bool {
         let spent = outage::awaited(client).map(|write| write.waited).max().unwrap_or_default();
-        let limit = if self.is_timeout_given { self.op_timeout.saturating_sub(spent) } else { Duration::MAX };
+        // A long wait inside another run would cost that run its lease, although its work has finished.
+        let is_brief = self.is_timeout_given || std::env::var_os("LEASEHOLD_HELD").is_some();
+        let limit = if is_brief { self.op_timeout.saturating_sub(spent) } else { Duration::MAX };
         let flushed = tokio::select! {
             biased;
             () = self.told_to_stop() => None,
@@ -126,12 +159,22 @@ impl Wrapper<'_> {
 
     /// Completes once a signal has asked this run to end, or its parent has ended.
     async fn told_to_stop(&self) {
-        if !super::stop::is_requested() {
-            tokio::select! {
-                () = self.interrupted() => {}
-                () = self.senses.parent.gone() => {}
+        let note = |signal| {
+            if self.is_ended_by(signal) {
+                stop::note(signal);
             }
-            super::stop::request();
+        };
+        self.senses.signals.take().into_iter().for_each(note);
+        while !stop::is_requested() {
+            tokio::select! {
+                () = self.senses.bell.rung() => self.senses.signals.take().into_iter().for_each(note),
+                said = self.senses.front() => match said {
+                    FrontSays::Signal { signal, .. } if self.senses.signals.catches(signal) => note(signal),
+                    FrontSays::Signal { .. } => {}
+                    FrontSays::Gone => stop::request(),
+                },
+                () = self.senses.parent.gone() => stop::request(),
+            }
         }
     }
 }

@@ -139,13 +139,16 @@ impl Wrapper<'_> {
                 }
                 self.verify_steps(client, &lease).await
             };
-            if let Err(failure) = self.when_admitted(&mut waited, checking).await {
-                self.release_unused(client, lease).await;
-                return Err(failure);
-            }
+            let checked = self.when_admitted(&mut waited, checking).await;
+            let may_go_on = former.has_failed_since_grant() && !left().is_zero();
             let is_usable = lease.ensure(self.plan.within(lease.ttl()).least()).is_ok();
-            if is_usable || !former.has_failed_since_grant() || left().is_zero() {
-                return Ok(lease);
+            match checked {
+                Ok(()) if is_usable || !may_go_on => return Ok(lease),
+                Err(failure) if failure.ending != Exit::Lost.into() || !may_go_on => {
+                    self.release_unused(client, lease).await;
+                    return Err(failure);
+                }
+                _ => {}
             }
             // An outage has cost the lease before the command started, so the wait goes on.
             lease.decline().await;
@@ -187,10 +190,11 @@ impl Wrapper<'_> {
                 outcome
             }
             Ok(mut outcome) => {
-                let unnoticed = self.unnoticed_loss(&lease, &outcome).await;
-                if unnoticed.is_none() {
-                    finished = self.record_finish(client, &lease, &outcome, spool).await;
-                }
+                let recorded = self.record_finish(client, &lease, &outcome, spool).await;
+                let unnoticed = recorded.unwrap_or_else(|failure| {
+                    finished = Err(failure);
+                    None
+                });
                 let name = lease.name().clone();
                 if let Some(end) = outcome.loss.as_ref().filter(|_| lease.check().is_ok()) {
                     self.observers.stopped(&lease, end);

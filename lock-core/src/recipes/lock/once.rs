@@ -458,10 +458,8 @@ impl OncePer {
 
 /// Whether work that has just returned success under a valid lease counts as finished.
 async fn is_finished(lease: &Lease) -> Result<bool, Error> {
-    match lease.unnoticed_loss().await {
-        Some(over) => Err(over.into()),
-        None => Ok(!lease.cell.is_cut_off()),
-    }
+    lease.confirm().await?;
+    Ok(!lease.cell.is_cut_off())
 }
 
 fn log_warning(name: &LeaseName, status: &PeriodStatus) {
