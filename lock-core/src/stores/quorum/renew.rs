@@ -80,9 +80,18 @@ impl Lease {
         kept(&self.told, self.held.ballot.is_unbroken(now))
     }
 
+    /// Whether the missing answers could complete a majority, or one for the whole ttl. A node counts for a shorter ttl
+    /// while an earlier call to it is under way.
+    fn needs_more(&self, now: BootTime) -> bool {
+        match self.kept(now) {
+            Kept::For((_, ttl)) => ttl < self.renewal.store_ttl && self.told.contains(&Told::Awaited),
+            kept => matches!(kept, Kept::Await),
+        }
+    }
+
     /// Whether more answers would change nothing. Errors are awaited: what all nodes refuse is known to have no effect.
     fn is_decided(&self, now: BootTime) -> bool {
-        matches!(self.kept(now), Kept::For(_) | Kept::Lost)
+        matches!(self.kept(now), Kept::For(_) | Kept::Lost) && !self.needs_more(now)
     }
 }
 
@@ -126,7 +135,7 @@ impl Nodes {
             if answered >= majority(self.stores.len()) && until == BootTime::MAX {
                 until = now + now.since(began).max(STRAGGLERS);
             }
-            let are_needed = leases.iter().any(|lease| matches!(lease.kept(now), Kept::Await));
+            let are_needed = leases.iter().any(|lease| lease.needs_more(now));
             needed_until = if are_needed { began + shortest / NEEDED_DIVISOR } else { BootTime::ZERO };
             if leases.iter().all(|lease| lease.is_decided(now)) {
                 // What has come already tells which nodes are free.

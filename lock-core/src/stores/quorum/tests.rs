@@ -27,6 +27,7 @@ struct Node {
     is_slow: AtomicBool,
     /// Writes of fenced values wait while this is locked.
     writes: Mutex<()>,
+    next_renewal_takes: Mutex<Duration>,
 }
 
 #[async_trait]
@@ -38,6 +39,8 @@ impl LeaseBackend for Node {
         self.store.acquire(request).await
     }
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+        let delay = std::mem::take(&mut *self.next_renewal_takes.lock().await);
+        tokio::time::sleep(delay).await;
         self.store.renew(renewals).await
     }
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
@@ -95,6 +98,7 @@ async fn founded(watchdog: &Watchdog) -> [Arc<Node>; 3] {
             store: MemoryBackend::new(watchdog.context()),
             is_slow: false.into(),
             writes: Mutex::new(()),
+            next_renewal_takes: Mutex::default(),
         })
     };
     let nodes = [(); 3].map(node);
@@ -145,6 +149,26 @@ async fn a_member_of_another_quorum_has_no_vote_though_its_ids_were_late() {
     let mixed = connect_without(&nodes[..1], &nodes, MAX_TTL, &watchdog).await;
     let attempt = acquire(&mixed, &watchdog).await;
     assert!(!matches!(attempt, Ok(Attempt::Granted(_))), "a second holder");
+}
+
+#[tokio::test]
+async fn a_longer_ttl_waits_for_a_majority_that_has_no_earlier_call_under_way() {
+    let watchdog = Watchdog::start().expect("threads");
+    let nodes = founded(&watchdog).await;
+    let quorum = connect(&nodes, MAX_TTL, &watchdog).await;
+    let Ok(Attempt::Granted(grant)) = acquire(&quorum, &watchdog).await else { panic!("the name is free") };
+    // Until the slowest node has the grant too.
+    for node in &nodes {
+        while node.inspect(&grant.name).await.expect("in memory").holder().is_none() {
+            tokio::task::yield_now().await;
+        }
+    }
+    for (slow, delay, asked) in [(2, MAX_TTL, MAX_TTL / 2), (0, Duration::from_millis(100), MAX_TTL / 4 * 3)]
+    {
+        *nodes[slow].next_renewal_takes.lock().await = delay;
+        let answers = quorum.renew(&[Renewal::new(grant.claim(), asked, watchdog.context().now())]).await;
+        assert!(matches!(answers[..], [Ok(RenewAnswer::Renewed { ttl, .. })] if ttl >= asked), "{answers:?}");
+    }
 }
 
 /// Otherwise a short-lived client leaves no copy for the case that the faster nodes restart from snapshots.
