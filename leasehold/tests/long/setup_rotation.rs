@@ -149,7 +149,8 @@ async fn a_lease_on_etcd_outlives_rotation() {
 #[ignore = "a set-up of its own: `cargo xtask test setups`"]
 async fn a_lease_on_zookeeper_outlives_rotation() {
     let pki = Pki::new().expect("certificates");
-    let server = ZkOptions::new().tls(&pki, &pki.server(), true).start().expect("a server");
+    let options = ZkOptions::new().sessions(Duration::from_secs(1), PATIENCE * 4);
+    let server = options.tls(&pki, &pki.server(), true).start().expect("a server");
     let clients = Clients::connect(&format!("zks://app@{}/leasehold?", server.secure_addr()), &pki).await;
     fs::write(clients.files.join("password_file"), NEW).expect("own directory");
     clients.rotate_certificates(|| server.restart().expect("restarted")).await;
