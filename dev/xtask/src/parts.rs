@@ -215,11 +215,11 @@ fn campaigns(turn: &Turn<'_>) -> Result<Done, String> {
     turn.run(jobs, 1).map(Done::Tests)
 }
 
-/// A row mostly sleeps, and takes about a third of a core. More at once would delay the handovers that the rows time.
+/// A row mostly sleeps, but all its processes reconnect together. More at once would delay the handovers that the rows time.
 fn incidents(turn: &Turn<'_>) -> Result<Done, String> {
     let cli = Turn { targets: &turn.targets.only(|target| target.folder == "cli"), ..*turn };
     let mut jobs = cli.ignored(|module| module == "incidents")?;
-    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=6"));
+    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=3"));
     turn.run(jobs, 1).map(Done::Tests)
 }
 
