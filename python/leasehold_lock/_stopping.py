@@ -12,7 +12,7 @@ _may_be_stopping = False
 
 
 def note(error: BaseException | None) -> None:
-    """Remembers a sign of a stop, because the program may catch the error, and asyncio removes its handlers."""
+    """Remembers a sign of a stop: the program may catch the error, and asyncio removes its handlers."""
     global _may_be_stopping
     # Python does not tell whether a handler has run, so a program that has one counts as stopping.
     # Under asyncio, Ctrl-C arrives as a cancellation.
