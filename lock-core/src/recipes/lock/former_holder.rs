@@ -84,7 +84,9 @@ impl FormerHolder {
         let (now, until) = self.answered(|seen, now| {
             // A name that is free before its grant could expire was released, and a release follows the record.
             let was_released = seen.expires.is_some_and(|expires| seen.granted < expires.before(GRACE));
-            let slow_link = (now.since(seen.granted) * READS_PER_RECORD).min(SLOW_LINK_MAX);
+            // A read that has timed out says nothing about the link.
+            let read = now.since(seen.granted.max(self.client.failed_at()));
+            let slow_link = (read * READS_PER_RECORD).min(SLOW_LINK_MAX);
             (now, seen.recovered.filter(|_| !was_released).map(|at| at + GRACE + slow_link))
         });
         let own_limit =
