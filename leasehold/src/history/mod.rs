@@ -152,6 +152,10 @@ pub struct History {
     missed: Missed,
 }
 
+// Released versions have these. A panic cannot leave the client of a table half changed.
+impl std::panic::UnwindSafe for History {}
+impl std::panic::RefUnwindSafe for History {}
+
 #[derive(Clone, Debug)]
 enum Sink {
     File(LogFile),
