@@ -422,9 +422,13 @@ fn a_shutdown_that_has_waited_for_the_last_clean_up() {
     let lease = granted(lease.expect("an answer"));
     // A clean-up under way: it waits for its turn on the I/O thread, which is held up meanwhile.
     let (open, gate) = channel::<()>();
+    let (tell, blocked) = channel();
     world.watchdog.context().io().spawn(async move {
+        let _ = tell.send(());
         let _ = gate.recv_timeout(PATIENCE);
     });
+    // A task that is already running could otherwise send the release first.
+    blocked.recv_timeout(PATIENCE).expect("the I/O thread is blocked");
     drop(lease);
     let mut down: Polled = Box::pin(async move { _ = other.shutdown(TTL).await });
     let (waker, told) = world.calls_back(None);
