@@ -1,6 +1,6 @@
 //! What `run --steps` and `leasehold step` share about a job's step log.
 
-use leasehold::{LeaseClient, StepError, StepLog};
+use leasehold::{Lease, LeaseClient, Period, StepError, StepLog};
 
 use crate::output::exit::{Exit, Failure};
 use crate::output::text::quoted;
@@ -9,8 +9,17 @@ use crate::output::text::quoted;
 pub(crate) const JOB_VAR: &str = "LEASEHOLD_JOB";
 
 /// Refuses a job before its command starts, if the name has the log of another one.
-pub(crate) async fn verify(client: &LeaseClient, lease: &leasehold::Lease, job: &str) -> Result<(), Failure> {
-    StepLog::verify(client, lease.name(), lease.token(), job).await.map_err(failed)
+pub(crate) async fn verify(
+    client: &LeaseClient,
+    lease: &Lease,
+    job: &str,
+    period: Option<&Period>,
+) -> Result<(), Failure> {
+    let verified = match period {
+        Some(period) => StepLog::verify_for_period(lease, job, &period.label).await,
+        None => StepLog::verify(client, lease.name(), lease.token(), job).await,
+    };
+    verified.map_err(failed)
 }
 
 pub(crate) fn failed(error: StepError) -> Failure {

@@ -5,7 +5,7 @@
 use std::time::{Duration, Instant};
 
 use leasehold_testkit::proxy::Proxy;
-use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::redis::{RedisServer, Reply};
 use leasehold_testkit::{Proc, eventually};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -179,6 +179,31 @@ fn a_stop_as_the_store_returns_repeats_no_step_of_a_periodic_job() {
     for (key, mails) in [("k", 1), ("next", 2)] {
         scene.exits_with(0, key, scene.start(key, &job(key)));
         assert_eq!(scene.bench.scratch.read("mailed").lines().count(), mails, "{key}");
+    }
+}
+
+#[test]
+fn a_crash_between_the_record_and_the_logs_deletion_costs_the_next_period_no_step() {
+    for (option, periods) in [("--once-per", ["1s", "1s"]), ("--once-for", ["k", "next"])] {
+        let scene = Scene::new();
+        let script =
+            format!(r#"echo $LEASEHOLD_TOKEN >token; "$L" step j mail -- sh -c 'echo >>mailed'; {JOB}"#);
+        let job = |period| ["run", "--ttl", "10m", "--steps", "billing", option, period, "j", "-c", &script];
+        let first = scene.start("first", &job(periods[0]));
+        scene.end_job_in_an_outage();
+        scene.wait_until_said("first", "waiting for the record");
+        // Only the deletion lists the name's values.
+        scene.server.must(["ACL", "SETUSER", "default", "-hkeys"]);
+        scene.proxy.accept();
+        eventually(SOON, "the deletion is denied", || {
+            (scene.server.must(["ACL", "LOG"]) != Reply::Array(Vec::new())).then_some(())
+        });
+        drop(first);
+        scene.server.must(["ACL", "SETUSER", "default", "+hkeys"]);
+        let force = ["force-release", "j", "--token", &scene.bench.written("token"), "--reason", "crashed"];
+        scene.exits_with(0, "freed", scene.start("freed", &force));
+        scene.exits_with(0, "next", scene.start("next", &job(periods[1])));
+        assert_eq!(scene.bench.scratch.read("mailed").lines().count(), 2, "{option}");
     }
 }
 

@@ -15,6 +15,8 @@
 //! * Nobody knows whether a record was written: it is written again, under the same token. It is a
 //!   [pending write](crate::engine::pending), so it continues if the lease ends or its caller is cancelled.
 //! * A log is deleted half: the steps that are left carry the number of their run, and no later run knows it.
+//! * A periodic job ends between its period's record and the log's deletion: it has [marked](StepLog::mark_finished) the log
+//!   before, so the next period's run deletes it.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -38,6 +40,8 @@ const FORMAT: &str = "leasehold steps ";
 const VERSION: &str = "1";
 /// What the key of each step begins with.
 const STEP: &str = "step/";
+/// Holds the label of the period whose job has finished, until the log is deleted.
+const FINISHED: &str = "leasehold/finished";
 /// Digits of the number of a run, before each result.
 const RUN_BYTES: usize = 32;
 /// Replaces the record of a finished job's step. No run has this number.
@@ -210,6 +214,36 @@ impl StepLog {
         log.look(job).await.map(drop)
     }
 
+    /// As [`StepLog::verify`], but it deletes a log that is marked as finished for another period. Public for the CLI.
+    ///
+    /// # Errors
+    /// As [`StepLog::open`].
+    #[doc(hidden)]
+    pub async fn verify_for_period(lease: &Lease, job: &str, period: &str) -> Result<(), StepError> {
+        let mut log = StepLog::new(&lease.client, lease.name(), lease.token(), Settings::TTL);
+        log.refuse_unless_exclusive().await?;
+        let found = log.look(job).await;
+        if matches!(found, Ok(true) | Err(StepError::OtherJob { .. }))
+            && let Some(mark) = log.read(FINISHED).await?.filter(|mark| !mark.value.is_empty())
+            && mark.value != period.as_bytes()
+            // An earlier release may have replaced the log and left the mark.
+            && log.read(HEAD).await?.is_some_and(|head| head.token <= mark.token)
+        {
+            return log.clear().await;
+        }
+        found.map(drop)
+    }
+
+    /// Marks the log as finished, for a job that records `period` before it deletes the log. Public for the CLI.
+    ///
+    /// # Errors
+    /// As [`StepLog::record`].
+    #[doc(hidden)]
+    pub async fn mark_finished(lease: &Lease, period: &str) -> Result<(), StepError> {
+        let log = StepLog::new(&lease.client, lease.name(), lease.token(), lease.ttl());
+        log.put((FINISHED.to_owned(), period.into())).await
+    }
+
     /// Deletes the log of `job`, if there is one, so that its next run begins with the first step. The caller's own fenced
     /// values stay.
     ///
@@ -225,8 +259,10 @@ impl StepLog {
         job: &str,
     ) -> Result<(), StepError> {
         let job = job.to_owned();
-        let delete =
-            |mut log: StepLog| async move { if log.look(&job).await? { log.clear().await } else { Ok(()) } };
+        let delete = |mut log: StepLog| async move {
+            let exists = log.look(&job).await? || log.read(FINISHED).await?.is_some();
+            if exists { log.clear().await } else { Ok(()) }
+        };
         StepLog::new(client, name, token, Settings::TTL).recording(delete).await
     }
 
@@ -275,6 +311,9 @@ impl StepLog {
         }
         // The head first: without it no record counts.
         self.write(FencedWrite::Put(HEAD, &[])).await?;
+        if keys.iter().any(|key| key == FINISHED) {
+            self.write(FencedWrite::Put(FINISHED, &[])).await?;
+        }
         for key in keys.iter().filter(|key| key.starts_with(STEP)) {
             if self.read(key).await?.is_some_and(|found| found.value != BLANK) {
                 self.write(FencedWrite::Put(key, &BLANK)).await?;

@@ -54,6 +54,7 @@ impl Wrapper<'_> {
 
     /// Under a lease that was just renewed, the log goes first: after a crash in between, a repeated job is better than
     /// skipped steps in the next period. In an outage the period goes first, because a successor may start in between.
+    /// A mark before it keeps the next period from resuming the log.
     async fn record_success(
         &self,
         client: &LeaseClient,
@@ -63,6 +64,10 @@ impl Wrapper<'_> {
         if is_confirmed {
             self.finish_steps(client, lease).await?;
             return self.mark_done(client, lease).await;
+        }
+        if let Some(period) = self.period().filter(|_| self.args.steps.is_some()) {
+            // Once started, it continues in the background, and the period's record follows it.
+            let _ = tokio::time::timeout(Duration::ZERO, StepLog::mark_finished(lease, &period.label)).await;
         }
         let Err(failure) = self.mark_done(client, lease).await else {
             return self.finish_steps(client, lease).await;

@@ -18,6 +18,6 @@ impl Wrapper<'_> {
 
     pub(super) async fn verify_steps(&self, client: &LeaseClient, lease: &Lease) -> Result<(), Failure> {
         let Some(job) = self.steps_job() else { return Ok(()) };
-        self.unless_interrupted(crate::context::step_log::verify(client, lease, &job)).await?
+        self.unless_interrupted(crate::context::step_log::verify(client, lease, &job, self.period())).await?
     }
 }
