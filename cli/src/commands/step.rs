@@ -184,7 +184,7 @@ async fn limited(
     let given_up = async {
         let ttl = crate::context::job_env::ttl().unwrap_or(Settings::TTL);
         tokio::time::sleep(target.op_timeout.max(ttl)).await;
-        outage::record_fails(client).await
+        client.failing_record().await
     };
     tokio::select! {
         recorded = recording => recorded,

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
-use leasehold::{Backoff, LeaseClient, PendingWrite, WriteKind};
+use leasehold::{Backoff, LeaseClient, PendingWrite};
 use serde_json::json;
 
 use crate::output::exit::{Exit, Failure};
@@ -20,8 +20,6 @@ const PAUSE_DIVISOR: u32 = 32;
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// After this time, a wait for a write says what it is waiting for.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
-/// Between two looks at the pending writes.
-const POLL: Duration = Duration::from_millis(100);
 
 /// One outage, from its first failure.
 pub(crate) struct Outage {
@@ -78,29 +76,18 @@ impl Outage {
 
 /// The records and releases that are pending. An exit waits for no others.
 pub(crate) fn awaited(client: &LeaseClient) -> impl Iterator<Item = PendingWrite> {
-    let writes = client.pending_writes().into_iter();
-    writes.filter(|write| matches!(write.kind, WriteKind::Record | WriteKind::Release))
-}
-
-/// Completes when a pending record is being retried, with its error.
-pub(crate) async fn record_fails(client: &LeaseClient) -> leasehold::BackendError {
-    loop {
-        if let Some(error) = awaited(client).filter(|it| it.kind == WriteKind::Record).find_map(|it| it.error)
-        {
-            return error;
-        }
-        tokio::time::sleep(POLL).await;
-    }
+    client.pending_writes().into_iter().filter(|write| write.kind.delays_exit())
 }
 
 /// The output of `waiting`. If that takes a while, it says which write it is waiting for.
 pub(crate) async fn reporting<F: Future>(client: &LeaseClient, reporter: Reporter, waiting: F) -> F::Output {
     let report = async {
         let write = loop {
-            tokio::time::sleep(POLL).await;
-            if let Some(write) = awaited(client).find(|write| write.waited >= REPORT_AFTER) {
-                break write;
-            }
+            let waited = match awaited(client).next() {
+                Some(oldest) if oldest.waited >= REPORT_AFTER => break oldest,
+                oldest => oldest.map_or(Duration::ZERO, |write| write.waited),
+            };
+            tokio::time::sleep(REPORT_AFTER - waited).await;
         };
         let error = write.error.as_ref().map(ToString::to_string);
         let fields = json!({ "lease": write.name.as_str(), "write": write.kind.word(), "error": error });
@@ -111,5 +98,24 @@ pub(crate) async fn reporting<F: Future>(client: &LeaseClient, reporter: Reporte
         biased;
         output = waiting => output,
         never = report => never,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_and_a_denial_count_as_mistakes_after_a_minute() {
+        let (mut replica, denial) = (Failure::config("a replica"), Failure::new(Exit::Permission, "denied"));
+        replica.is_replica = true;
+        for (seconds, is_waited_out) in [(40, true), (60, false)] {
+            let doubted = OnceLock::from(Instant::now() - Duration::from_secs(seconds));
+            let outage = Outage { doubted, ..Outage::new() };
+            assert_eq!(
+                [outage.may_be_demotion(&replica), outage.may_be_rotation(&denial)],
+                [is_waited_out; 2]
+            );
+        }
     }
 }

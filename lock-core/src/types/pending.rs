@@ -31,6 +31,11 @@ pub enum WriteKind {
 }
 
 impl WriteKind {
+    /// Whether an exit waits for it through an outage, which is true of records and releases.
+    pub fn delays_exit(self) -> bool {
+        matches!(self, WriteKind::Record | WriteKind::Release)
+    }
+
     /// A short, stable identifier for logs and JSON.
     pub fn word(self) -> &'static str {
         match self {

@@ -132,9 +132,9 @@ impl Wrapper<'_> {
                 () = timeout, if self.is_timeout_given => {}
             }
             // That error may be older than the store's return.
-            outage::record_fails(client).await;
+            client.failing_record().await;
             tokio::time::sleep(LAST_RETRY).await;
-            outage::record_fails(client).await
+            client.failing_record().await
         };
         tokio::select! {
             biased;

@@ -20,7 +20,7 @@ use std::time::Duration;
 use crate::engine::events;
 use crate::kit::drain::MOMENT;
 use crate::types::pending::Entry;
-use crate::{BootTime, LeaseClient, PendingWrite, WriteKind};
+use crate::{BackendError, BootTime, LeaseClient, PendingWrite, WriteKind};
 
 /// How long a record is retried, unless its lease's TTL is longer. A stock failover takes up to 40 s.
 pub(crate) const RECORD_LIMIT: Duration = Duration::from_secs(300);
@@ -68,6 +68,20 @@ impl LeaseClient {
         pending.last_call(began);
         pending.drain(&context, began + MOMENT, |entry| entry.moment_ends(began)).await;
         self.pending_writes()
+    }
+
+    /// Completes when a pending record is being retried, with its error. Public for the CLI.
+    #[doc(hidden)]
+    pub async fn failing_record(&self) -> BackendError {
+        let error_of =
+            |entry: &Entry| entry.error.as_ref().filter(|_| entry.kind == WriteKind::Record).cloned();
+        loop {
+            let changed = self.0.pending.changed.notified();
+            if let Some(error) = self.0.pending.find_map(error_of) {
+                return error;
+            }
+            changed.await;
+        }
     }
 
     /// The wait of [`LeaseClient::shutdown`], with the store left open.
