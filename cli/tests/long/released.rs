@@ -33,6 +33,8 @@ const WITH_STEPS: &str = "0993979";
 const WITH_PRIMITIVES: &str = "4ac1830";
 /// The first release with [`limits`] and [`periods`].
 const WITH_LIMITS: &str = "5e4a0d5";
+/// The first release with native readers and permits.
+const WITH_NATIVE_MODES: &str = "7a14bd0";
 const CURRENT: &str = "current";
 const LABEL: &str = "wéb \"1\" 東京";
 /// A waiter that missed its notification polls after five seconds.
@@ -60,6 +62,7 @@ releases! {
     v0993979 "0993979": sqlite redis etcd postgres postgres_advisory zk quorum;
     v4ac1830 "4ac1830": sqlite redis etcd postgres postgres_advisory zk quorum;
     v5e4a0d5 "5e4a0d5": sqlite redis etcd postgres postgres_advisory zk quorum mysql kubernetes s3;
+    v7a14bd0 "7a14bd0": sqlite redis etcd postgres postgres_advisory zk quorum mysql kubernetes s3;
 }
 
 fn sqlite(commit: &str) {
@@ -152,7 +155,7 @@ fn check(commit: &str, url: &str) {
         primitives::pins_a_quorum(&old, &new);
     }
     // The keys are fenced values on every store, so the fastest one suffices.
-    if commit == WITH_LIMITS && old.store() == "redis" {
+    if old.is_at_least(WITH_LIMITS) && old.store() == "redis" {
         periods::keeps_many_keys(&old, &new);
     }
     // 0993979 cannot migrate a quorum.
@@ -220,9 +223,12 @@ impl<'a> Client<'a> {
         self.is_at_least(WITH_PRIMITIVES) && !matches!(self.store(), "redis+quorum" | "advisory")
     }
 
-    /// Whether this version's readers are native, and those of releases form groups.
-    fn has_own_readers(&self) -> bool {
-        self.version == CURRENT && self.has_readers() && !matches!(self.store(), "zk" | "s3")
+    /// Whether this version's readers are native, and those of `other` form groups.
+    fn has_own_readers(&self, other: &Client<'_>) -> bool {
+        self.is_at_least(WITH_NATIVE_MODES)
+            && !other.is_at_least(WITH_NATIVE_MODES)
+            && self.has_readers()
+            && !matches!(self.store(), "zk" | "s3")
     }
 
     fn command(&self, args: &[&str]) -> Command {

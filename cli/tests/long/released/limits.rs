@@ -11,7 +11,7 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if first.has_queue() {
         serves_in_order(first, second, &["--limit", "1"], &format!("{prefix}/permit-queue"));
     }
-    if first.has_own_readers() {
+    if first.has_own_readers(second) {
         forces_all_readers_out(first, second, &format!("{prefix}/readers"));
     } else if first.has_readers() {
         tells_readers_apart(first, second, &format!("{prefix}/readers"));

@@ -12,7 +12,7 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if matches!(first.store(), "redis" | "postgres") {
         keeps_an_idle_queue(first, second, &format!("{prefix}/idle"));
     }
-    if first.has_own_readers() {
+    if first.has_own_readers(second) {
         takes_turns_with_readers(first, second, &format!("{prefix}/read"));
     } else if first.has_readers() {
         shares_a_read_lock(first, second, &format!("{prefix}/read"));
