@@ -20,7 +20,7 @@ jobs:
     # The tests install Debian's servers, make namespaces, and need a PID 1 that reaps orphans.
     container:
       image: rust:1.95-bookworm
-      options: --init --privileged
+      options: --init --privileged --shm-size=4g
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

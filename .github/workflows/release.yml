@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 180
     container:
       image: rust:1.95-bookworm
-      options: --init --privileged
+      options: --init --privileged --shm-size=4g
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"

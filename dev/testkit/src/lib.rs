@@ -68,7 +68,7 @@ pub use poll::eventually;
 pub use port::{Port, listeners, listens};
 pub use proc::Proc;
 pub use reexec::{is_own_process, libtest_name};
-pub use scratch::Scratch;
+pub use scratch::{Scratch, free_bytes};
 pub use skip::{Need, may_run};
 pub use slow_disk::SlowDisk;
 pub use tree::{MARK, Process, RUN_MARK, Stat, children_of, process_ids, processes_marked, stat_of, tree_of};

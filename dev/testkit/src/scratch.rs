@@ -12,6 +12,17 @@ use tempfile::TempDir;
 use crate::RUN_MARK;
 
 const MEMORY: &str = "/dev/shm";
+/// Several test modules start servers at once, and one etcd takes over 120 MB. A stock container has 64 MB.
+const MEMORY_BYTES_MIN: u64 = 1 << 30;
+
+/// The bytes that an ordinary user can still write to the file system of `path`.
+///
+/// # Errors
+/// When `path` does not exist.
+pub fn free_bytes(path: &Path) -> io::Result<u64> {
+    let stats = rustix::fs::statvfs(path)?;
+    Ok(stats.f_bavail.saturating_mul(stats.f_frsize))
+}
 
 /// Short, since the paths of sockets begin with it.
 fn prefix(mark: Option<&OsStr>) -> String {
@@ -37,12 +48,15 @@ impl Scratch {
         Scratch(tempfile::Builder::new().prefix(&own_prefix()).tempdir().expect("a temporary directory"))
     }
 
-    /// Makes one in memory where the machine has such a place (`/dev/shm`), for what a process writes
+    /// Makes one in memory where the machine has room for it in `/dev/shm`, for what a process writes
     /// while it is watched: a writer that waits for a disk can neither be stopped nor killed meanwhile.
     ///
     /// # Panics
     /// As [`Scratch::new`].
     pub fn in_memory() -> Self {
+        if !free_bytes(Path::new(MEMORY)).is_ok_and(|free| free >= MEMORY_BYTES_MIN) {
+            return Self::new();
+        }
         let made = tempfile::Builder::new().prefix(&own_prefix()).tempdir_in(MEMORY);
         made.map_or_else(|_| Self::new(), Scratch)
     }
