@@ -31,6 +31,7 @@ mod overhead;
 mod pages;
 mod parts;
 mod portable;
+mod preflight;
 mod promises;
 mod python;
 mod readme;

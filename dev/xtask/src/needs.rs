@@ -132,6 +132,7 @@ fn install_missing(packages: &[&str], can_install: bool) -> Result<String, Strin
     let remedy = format!(
         "system packages are missing. On Debian or Ubuntu, run:\n\n    \
          sudo apt-get update && sudo apt-get {}\n\n\
+         Those packages also start system-wide database services, which the tests do not use and you can disable.\n\
          Elsewhere, install their equivalents; CONTRIBUTING.md says how to point the tests at them.",
         install.join(" ")
     );

@@ -12,7 +12,7 @@ use crate::journal::{Finished, Journal};
 use crate::leftovers::Marked;
 use crate::parts::{Done, PARTS, Part, Turn};
 use crate::targets::Targets;
-use crate::{Outcome, needs, python, table};
+use crate::{Outcome, needs, preflight, python, table};
 
 const SEED: &str = "PROPTEST_RNG_SEED";
 /// The value that `.cargo/config.toml` gives [`SEED`] unless the user has set it.
@@ -120,6 +120,10 @@ pub(crate) fn run(options: Options) -> Outcome {
         needs::conda_servers()?;
     }
     println!("{}", needs::install(parts.iter().map(|part| part.tier).fold(options.tier, Tier::max))?);
+    // A run of one package may need neither these servers nor that much space.
+    if options.packages.is_empty() {
+        preflight::check(options.tier)?;
+    }
     let in_python = parts.iter().filter(|part| matches!(part.name, "python" | "python-full" | "wheel"));
     if let Some(tier) = in_python.map(|part| part.tier).max() {
         needs::python(tier)?;

@@ -19,10 +19,15 @@ pub struct EtcdOptions {
 }
 
 impl EtcdOptions {
-    /// A stock server. `LEASEHOLD_TEST_ETCD` names the executable of another version.
+    /// The executable that `LEASEHOLD_TEST_ETCD` names, or the one in `PATH`.
+    pub fn default_program() -> PathBuf {
+        std::env::var_os("LEASEHOLD_TEST_ETCD").unwrap_or_else(|| "etcd".into()).into()
+    }
+
+    /// A stock server.
     pub fn new() -> Self {
         EtcdOptions {
-            program: std::env::var_os("LEASEHOLD_TEST_ETCD").unwrap_or_else(|| "etcd".into()).into(),
+            program: Self::default_program(),
             heartbeat: Duration::from_millis(100),
             election: Duration::from_secs(1),
             args: Vec::new(),

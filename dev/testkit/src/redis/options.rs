@@ -88,10 +88,15 @@ impl RedisOptions {
     /// Names the executable of all servers for which no other is given: to run tests on another version, or on Valkey.
     pub const PROGRAM: &str = "LEASEHOLD_TEST_REDIS";
 
+    /// The executable that [`RedisOptions::PROGRAM`] names, or the one in `PATH`.
+    pub fn default_program() -> PathBuf {
+        std::env::var_os(Self::PROGRAM).unwrap_or_else(|| "redis-server".into()).into()
+    }
+
     /// A plain server: no login, no TLS, nothing kept.
     pub fn new() -> Self {
         RedisOptions {
-            program: std::env::var_os(Self::PROGRAM).unwrap_or_else(|| "redis-server".into()).into(),
+            program: Self::default_program(),
             port: None,
             persistence: Persistence::Off,
             password: None,

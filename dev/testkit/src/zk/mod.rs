@@ -21,4 +21,4 @@ mod server;
 pub use crate::redis::StartError;
 pub use ensemble::ZkEnsemble;
 pub use options::ZkOptions;
-pub use server::{ZkServer, is_installed};
+pub use server::{ZkServer, class_path, is_installed};

@@ -34,7 +34,8 @@ pub fn is_installed() -> bool {
     std::env::split_paths(&class_path()).all(|entry| entry.exists() || entry.ends_with("*"))
 }
 
-fn class_path() -> OsString {
+/// The class path of the server under test.
+pub fn class_path() -> OsString {
     std::env::var_os(CLASS_PATH).unwrap_or_else(|| ARCHIVES.into())
 }
 
