@@ -13,6 +13,8 @@ use crate::python;
 use crate::targets::SHARED_FEATURES;
 
 const MACOS: &str = "aarch64-apple-darwin";
+/// The examples that the manual's pages run.
+const MACOS_EXAMPLES: [&str; 3] = ["orders", "record_cli", "report_server"];
 const WINDOWS: &str = "x86_64-pc-windows-gnu";
 /// ring and SQLite need a C compiler with the macOS headers, even for a check.
 const ZIG: &str = "ziglang==0.15.2";
@@ -43,6 +45,8 @@ fn check_macos(zig: &Path, mark: &Marked, until: Instant) -> Result<(), String> 
     }
     let cargo = Cargo::new("clippy")
         .args(SHARED_FEATURES)
+        .args(["-p", "leasehold", "-p", "leasehold-http", "--lib", "--bins"])
+        .args(MACOS_EXAMPLES.into_iter().flat_map(|name| ["--example", name]))
         .args(["-p", python::PACKAGE, "--target", MACOS, "--", "-D", "warnings"])
         .env(python::NO_INTERPRETER, "1")
         .env("CC_aarch64_apple_darwin", text(&root().join("dev/xtask/cc-for-macos")))
