@@ -13,7 +13,9 @@ use crate::{Outcome, needs};
 
 /// Names the folder with the archive for `cli/tests/long/dist.rs`.
 pub(crate) const FOLDER: &str = "LEASEHOLD_TEST_DIST";
-const TARGET: &str = "x86_64-unknown-linux-musl";
+/// For the host's architecture, because the build runs the program.
+const TARGET: &str =
+    if cfg!(target_arch = "aarch64") { "aarch64-unknown-linux-musl" } else { "x86_64-unknown-linux-musl" };
 /// What is built, as arguments of cargo.
 const PROGRAM: [&str; 6] = ["-p", "leasehold-cli", "--all-features", "--locked", "--target", TARGET];
 /// Each shell, and the file name under which it finds completions.
