@@ -10,7 +10,32 @@ permissions:
   contents: read
 
 jobs:
-  full:
+  test:
+    strategy:
+      fail-fast: false
+      matrix:
+        # A test compares this list with `cargo xtask test --list`.
+        parts:
+          - build tests doctests pages
+          - python python-full
+          - long
+          - speed campaigns
+          - incidents
+          - mutants
+          - sim shuttle
+          - api released
+          - endurance
+          - features tls
+          - portable
+          - rustdoc packages
+          - wheel
+          - dist
+          - setups
+          - versions
+          - failovers
+          - partitions
+          - scheduler
+          - models
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
@@ -22,13 +47,19 @@ jobs:
           # The compatibility checks build earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: Swatinem/rust-cache@v2
       - uses: mamba-org/setup-micromamba@v2
-      - run: cargo xtask test --full
+      - if: matrix.parts == 'versions'
+        uses: actions/setup-go@v5
+        with:
+          go-version: stable
+          cache: false
+      - if: matrix.parts == 'versions'
+        run: apt-get update && apt-get install -y maven
+      - run: cargo xtask test --all-setups ${{ matrix.parts }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: test-output
+          name: test-output ${{ matrix.parts }}
           path: target/test-output
 
   oldest-rust:

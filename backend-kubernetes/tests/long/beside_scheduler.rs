@@ -102,7 +102,7 @@ impl<'a> Scene<'a> {
 }
 
 #[tokio::test]
-#[ignore = "a comparison of about two minutes: run it with --ignored --nocapture"]
+#[ignore = "a comparison of about two minutes: `cargo xtask test scheduler`"]
 async fn a_leader_and_a_standby_survive_what_kube_scheduler_survives() {
     let restarted = KubeServer::start(&[]).expect("a server");
     let mut scenes = vec![Scene::new(Fault::Restart, &restarted).await];

@@ -86,6 +86,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
     part("partitions", Tier::AllSetups, 40, partitions, "chaos tests on each cluster while the network fails; needs root"),
+    part("scheduler", Tier::AllSetups, 30, scheduler, "a Kubernetes leader survives the faults that kube-scheduler survives; needs micromamba"),
     part("models", Tier::AllSetups, 60, models, "the large scopes of the model checker"),
 ];
 
@@ -194,6 +195,7 @@ fn pages(turn: &Turn<'_>) -> Result<Done, String> {
 }
 
 fn long(turn: &Turn<'_>) -> Result<Done, String> {
+    build_examples(turn)?;
     let mut jobs = turn.jobs(&turn.targets.up_to(Tier::Default).only(is_suite), Tier::Full)?;
     jobs.extend(turn.jobs(&turn.targets.only(|target| target.tier() == Some(Tier::Full)), Tier::Full)?);
     // Slow unit tests are marked as ignored.
@@ -406,6 +408,12 @@ fn partitions(turn: &Turn<'_>) -> Result<Done, String> {
     turn.run(jobs, 1).map(Done::Tests)
 }
 
+fn scheduler(turn: &Turn<'_>) -> Result<Done, String> {
+    let kubernetes =
+        Turn { targets: &turn.targets.only(|target| target.folder == "backend-kubernetes"), ..*turn };
+    turn.run(kubernetes.ignored(|module| module == "beside_scheduler")?, 1).map(Done::Tests)
+}
+
 fn tls(turn: &Turn<'_>) -> Result<Done, String> {
     features::examples(turn.mark, turn.until)?;
     features::over_tls(turn.mark, turn.until).map(Done::Tests)
@@ -418,4 +426,19 @@ fn models(turn: &Turn<'_>) -> Result<Done, String> {
     // One scope at a time: each uses every core and gigabytes of memory.
     jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=1"));
     turn.run(jobs, 1).map(Done::Tests)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nightly_workflow_runs_every_part() {
+        let workflow = include_str!("../../../.github/workflows/nightly.yml");
+        let rows = workflow.lines().map(str::trim).skip_while(|line| *line != "parts:").skip(1);
+        let listed: Vec<&str> =
+            rows.map_while(|row| row.strip_prefix("- ")).flat_map(str::split_whitespace).collect();
+        assert_eq!(listed, PARTS.iter().map(|part| part.name).collect::<Vec<_>>());
+        assert!(workflow.contains("run: cargo xtask test --all-setups ${{ matrix.parts }}"));
+    }
 }

@@ -113,7 +113,7 @@ pub(crate) fn run(options: Options) -> Outcome {
         && parts.iter().any(|part| {
             matches!(
                 part.name,
-                "long" | "campaigns" | "incidents" | "released" | "tls" | "dist" | "endurance"
+                "long" | "campaigns" | "incidents" | "released" | "tls" | "dist" | "endurance" | "scheduler"
             )
         })
     {
