@@ -137,6 +137,8 @@ struct Far {
 impl Far {
     /// `batch` is the number of records per request.
     fn new(round_trip: Duration, batch: usize) -> Self {
+        // The clients draw their jitter on this thread.
+        fastrand::seed(1);
         let mut options = Options::new("far");
         (options.keys_per_read, options.keys_per_write, options.has_queue) = (batch, batch, batch > 1);
         let server = Arc::new(Mutex::new(Server { round_trip, ..Server::default() }));
@@ -413,12 +415,15 @@ async fn holder_and_standby_outlast_denials_and_throttling() {
         sleep(Duration::from_secs(10)).await;
         let requests = far.server.lock().requests - requests;
         assert!((2..=requests_max).contains(&requests), "{requests} requests");
+        assert_eq!(far.server.lock().logins, logins);
         far.server.lock().refusal = None;
         sleep(TTL).await;
-        assert_eq!(
-            (lost(&leases).len(), standby.is_finished(), far.server.lock().logins),
-            (0, false, logins)
-        );
+        // The standby may open a second connection, if its attempt at the holder's expiry overlaps a poll.
+        let (logins, open) = {
+            let server = far.server.lock();
+            (server.logins, server.connections)
+        };
+        assert_eq!((lost(&leases).len(), standby.is_finished(), open), (0, false, logins));
         drop(leases);
         standby.await.expect("no panic").expect("it takes over");
     }
