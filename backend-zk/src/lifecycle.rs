@@ -41,6 +41,7 @@ impl Store {
         profile: Profile,
     ) -> Result<Arc<Self>, BackendError> {
         const OP: &str = CONNECT;
+        crate::conn::fork::refuse_in_child(OP)?;
         let link = Arc::new(Link::new(config, context.clone()).await?);
         // One after the other, so that the server counts one connection at a time.
         let shortest = shortest_session(&link, link.now() + link.config.connect_timeout).await?;

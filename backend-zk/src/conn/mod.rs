@@ -2,6 +2,7 @@
 
 pub(crate) mod acl;
 mod deletes;
+pub(crate) mod fork;
 pub(crate) mod link;
 pub(crate) mod login;
 pub(crate) mod pool;
