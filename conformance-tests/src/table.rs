@@ -5,8 +5,8 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, expiry,
-    facet, fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name,
+    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, detached,
+    expiry, facet, fault, fence, history, in_flight, large, link, lock, migrate, model, movable, mutex, name,
     observe, order, permits, prefix, reader_list, readers, release, renew, revoke, semaphore, shared, skew,
     store_rules, versions, wait,
 };
@@ -430,6 +430,8 @@ pub const CASES: &[Case] = cases! {
 
     "lock/run_releases_whatever_the_work_returns" needs [] proven_by [RunKeepsTheLock]
         => lock::run_releases_whatever_the_work_returns;
+    "lock/detached_lease_outlives_its_client_or_is_refused" needs [] proven_by [DetachedLeaseIsReleased]
+        => detached::lease_outlives_its_client_or_is_refused;
     "lock/deposed_leader_stops_early_and_campaigns_again" needs [] proven_by [LeaderDoesNotReturn, LeaderHasNoMargin]
         => lock::deposed_leader_stops_early_and_campaigns_again;
     "lock/several_names_are_all_or_nothing" needs [] proven_by [PartialSetKept, NamesUnsorted]

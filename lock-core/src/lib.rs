@@ -105,14 +105,14 @@ pub use kit::fence::FencePost;
 #[doc(hidden)]
 pub use kit::kinds::{RecordKind, Removal};
 pub use recipes::holders::{Holder, Holders};
-#[doc(hidden)]
-pub use recipes::lock::FormerHolder;
 #[cfg(feature = "calendar")]
 pub use recipes::lock::Zone;
 pub use recipes::lock::{
     CalendarUnit, Election, Error, FinishedPeriod, InvalidLock, Leases, Lock, LockAll, OncePer, Period,
     PeriodOffset, PeriodStatus, PeriodWarning, Schedule,
 };
+#[doc(hidden)]
+pub use recipes::lock::{Detachable, FormerHolder};
 pub use recipes::revoke::{
     PendingRevoke, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes,
 };

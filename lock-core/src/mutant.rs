@@ -45,6 +45,8 @@ mutants! {
     // Locks built on leases.
     /// `Lock::run` does not release.
     RunKeepsTheLock,
+    /// A detached lease is released with its guard.
+    DetachedLeaseIsReleased,
     /// A leader that lost its lease does not campaign again.
     LeaderDoesNotReturn,
     /// A leader works until the last moment of its lease.

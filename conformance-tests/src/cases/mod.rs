@@ -10,6 +10,7 @@ pub(crate) mod clock;
 pub(crate) mod collection;
 pub(crate) mod config;
 pub(crate) mod convert;
+pub(crate) mod detached;
 pub(crate) mod endurance;
 pub(crate) mod expiry;
 pub(crate) mod facet;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Contention, Error, LeaseName};
+use leasehold_core::{Contention, Error, HolderView, LeaseName, Token};
 
 use super::{Lease, LeaseClient};
 
@@ -18,6 +18,22 @@ impl LeaseClient {
     /// An exclusive lock on `name`.
     pub fn lock(&self, name: impl AsRef<str>) -> Lock {
         Lock { lock: self.client.lock(name), client: self.clone() }
+    }
+
+    /// Asks the store whether `token` still holds the [detached lease](Lock::acquire_detached) `name`.
+    ///
+    /// # Errors
+    /// As [`leasehold::LeaseClient::check_detached`](crate::LeaseClient::check_detached).
+    pub fn check_detached(&self, name: &str, token: Token) -> Result<HolderView, Error> {
+        self.io.block_on(self.client.check_detached(name, token))
+    }
+
+    /// Releases the [detached lease](Lock::acquire_detached) `name` if `token` still holds it.
+    ///
+    /// # Errors
+    /// As [`leasehold::LeaseClient::release_detached`](crate::LeaseClient::release_detached).
+    pub fn release_detached(&self, name: &str, token: Token) -> Result<(), Error> {
+        self.io.block_on(self.client.release_detached(name, token))
     }
 
     /// Sets the limit of a semaphore, also while it is in use.
@@ -93,6 +109,14 @@ impl Lock {
     /// As [`leasehold::Lock::acquire`](crate::Lock::acquire).
     pub fn acquire(&self) -> Result<Lease, Error> {
         self.client.io.block_on(self.lock.acquire()).map(|lease| self.client.guard(lease))
+    }
+
+    /// Waits for the lock, takes it for `duration`, and returns its token. The lease outlives this process.
+    ///
+    /// # Errors
+    /// As [`leasehold::Lock::acquire_detached`](crate::Lock::acquire_detached).
+    pub fn acquire_detached(&self, duration: Duration) -> Result<Token, Error> {
+        self.client.io.block_on(self.lock.acquire_detached(duration))
     }
 
     /// As [`Lock::acquire`], and calls `observe` with the holder that it waits for. `observe` must not call this module.

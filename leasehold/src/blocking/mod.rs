@@ -43,14 +43,15 @@ macro_rules! options {
             progress_every(every: std::time::Duration),
             wait(wait: std::time::Duration),
             label(label: impl Into<String>),
+            meta(key: impl Into<String>, value: impl Into<String>),
             settings(settings: crate::Settings)
             $($(, $name($($argument: $type)?))+)?
         );
     };
-    (@each $lock:ident.$field:ident: $($name:ident($($argument:ident: $type:ty)?)),+) => {$(
+    (@each $lock:ident.$field:ident: $($name:ident($($argument:ident: $type:ty),*)),+) => {$(
         #[doc = concat!("See [the async method](crate::", stringify!($lock), "::", stringify!($name), ").")]
-        pub fn $name(self $(, $argument: $type)?) -> Self {
-            $lock { $field: self.$field.$name($($argument)?), ..self }
+        pub fn $name(self $(, $argument: $type)*) -> Self {
+            $lock { $field: self.$field.$name($($argument),*), ..self }
         }
     )+};
 }

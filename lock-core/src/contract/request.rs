@@ -67,7 +67,7 @@ pub struct AcquireRequest {
     /// the clock is behind it by at most [`AcquireRequest::TOKEN_TIME_AHEAD_US`]. This lets the nodes of a
     /// quorum issue the same token. A store may ignore it.
     pub token_time_us: u64,
-    /// Several clients will renew this grant. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
+    /// Several clients will renew this grant, or it must outlive this client. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
     pub is_joint: bool,
     /// With [`Mode::Permits`], the [stored limit](crate::Semaphore::limit) that the request follows from. If the store has
     /// another value or none, it grants nothing and answers that the request [is outdated](Contention::is_outdated).

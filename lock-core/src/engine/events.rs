@@ -83,6 +83,12 @@ pub(crate) fn released(cell: &LeaseCell, result: &Result<Released, BackendError>
     }
 }
 
+/// The end of a detached lease, which another process may have acquired.
+pub(crate) fn released_by_token(backend: &'static str, name: &LeaseName, holder: &crate::HolderView) {
+    let (lease, token, owner) = (name.as_str(), holder.token.get(), display(&holder.fingerprint));
+    info!(target: CLIENT, lease, token, owner, backend, outcome = word(&Released::Released), "released");
+}
+
 pub(crate) fn awaited(backend: &'static str, write: &PendingWrite) {
     pending(backend, write, "waiting for a write");
 }

@@ -107,6 +107,11 @@ impl Lease {
         self.cell.ttl()
     }
 
+    /// How long before the end of the lease its work is to stop. See [`Settings::stop_margin`].
+    pub fn stop_margin(&self) -> Duration {
+        self.settings.stop_margin
+    }
+
     /// The time until which the lease is valid without another renewal; `None` if it has ended.
     pub fn valid_until(&self) -> Option<BootTime> {
         self.cell.deadline().filter(|_| self.is_valid())
@@ -394,6 +399,21 @@ impl Lease {
     pub(crate) async fn release_unused(mut self) {
         self.settings.min_hold = Duration::ZERO;
         let _ = self.release().await;
+    }
+
+    /// Waits until no earlier attempt of this owner can reach the store any more.
+    pub(crate) async fn outwait_late_attempts(&self) {
+        if let Some(until) = self.late_until {
+            self.client.0.watchdog.sleep_until(until).await;
+        }
+    }
+
+    /// Ends the lease in this process, and leaves its grant in the store.
+    pub(crate) fn detach(mut self) {
+        let Some(key) = self.key.take() else { return };
+        let _place = self.cell.take_place();
+        self.cell.end(LeaseState::Ended(EndReason::Released));
+        self.client.0.watchdog.shared().remove(key);
     }
 
     /// Starts the lease's `max_hold` now.

@@ -115,6 +115,7 @@ impl<'de> Deserialize<'de> for Settings {
             UNIX_EPOCH.checked_add(time(ms)).ok_or_else(|| D::Error::custom("the deadline is out of range"))
         };
         let settings = Settings {
+            is_joint: false,
             ttl: fields.ttl_ms.map_or(Settings::TTL, time),
             auto_renew: !fields.fixed,
             renew_every: fields.renew_every_ms.map(time),

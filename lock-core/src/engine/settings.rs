@@ -41,6 +41,8 @@ pub struct Settings {
     pub(crate) on_overrun: Option<Overrun>,
     pub(crate) outage_limit: Option<Duration>,
     pub(crate) holder: HolderInfo,
+    /// Whether the grant must not depend on this client's session.
+    pub(crate) is_joint: bool,
 }
 
 /// Invalid or conflicting settings. Nothing was sent to the store.
@@ -148,6 +150,7 @@ impl Settings {
             on_overrun: None,
             outage_limit: None,
             holder: HolderInfo::default(),
+            is_joint: false,
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -53,6 +54,13 @@ impl HolderInfo {
     /// The metadata key of a holder's further permits. Its value is the fingerprint of the first.
     pub(crate) const BUNDLE_KEY: &str = "leasehold.with";
 
+    /// The metadata key that marks a detached lease. Its value is the lease's duration in milliseconds.
+    #[doc(hidden)]
+    pub const DETACHED_KEY: &str = "leasehold.detached";
+
+    /// The metadata key that says why a name is held.
+    pub const REASON_KEY: &str = "reason";
+
     /// Largest encoded size: 4 KiB.
     pub const BYTES_MAX: usize = 4096;
 
@@ -99,6 +107,27 @@ impl HolderInfo {
     /// The metadata, sorted by key.
     pub fn meta(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().flat_map(|f| f.meta.iter().map(|(k, v)| (k.as_str(), v.as_str())))
+    }
+
+    /// The metadata under [`HolderInfo::REASON_KEY`].
+    pub fn reason(&self) -> Option<&str> {
+        self.0.as_ref()?.meta.get(Self::REASON_KEY).map(String::as_str)
+    }
+
+    /// Whether the lease is [detached](crate::Lock::acquire_detached), so that no process renews it.
+    pub fn is_detached(&self) -> bool {
+        self.detached_for().is_some()
+    }
+
+    /// The duration for which a detached lease was acquired.
+    pub fn detached_for(&self) -> Option<Duration> {
+        self.0.as_ref()?.meta.get(Self::DETACHED_KEY)?.parse().ok().map(Duration::from_millis)
+    }
+
+    /// Unlike a note, the mark must not be left out for lack of room.
+    pub(crate) fn marked_as_detached(&self, duration: Duration) -> Result<Self, HolderInfoError> {
+        let millis = duration.as_millis().to_string();
+        HolderInfo::new(self.label(), self.meta().chain([(Self::DETACHED_KEY, millis.as_str())]))
     }
 
     /// The same with a note of a combinator, which takes it away again with [`HolderInfo::take_note`]. Without room for it

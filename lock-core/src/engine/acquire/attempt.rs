@@ -118,6 +118,7 @@ impl<'a> Pursuit<'a> {
             AcquireRequest::new(self.name.clone(), self.owner, self.settings.store_ttl(), sent_at);
         request.lock_delay = self.settings.lock_delay;
         request.holder_info = self.settings.holder.clone();
+        request.is_joint = self.settings.is_joint;
         request.token_floor = floor;
         if let Some(route) = self.route {
             route.prepare(&mut request, self.spared);

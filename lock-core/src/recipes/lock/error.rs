@@ -89,7 +89,7 @@ pub enum Error {
 
 crate::debug_as_display!(Error);
 
-/// Invalid options of a lock. Nothing was sent to the store.
+/// Invalid options of a lock. Nothing was written to the store.
 #[derive(Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum InvalidLock {
@@ -166,6 +166,19 @@ pub enum InvalidLock {
     /// The period would end after the year 9999.
     #[error("the calendar ends with the year 9999: correct this host's clock")]
     BeyondCalendar,
+    /// A [detached lease](Lock::acquire_detached) was given an option that needs a running holder.
+    #[error(
+        "`{option}` needs a running holder, and a detached lease has none: remove it, or hold the lock in this process"
+    )]
+    NotDetachable {
+        /// The name of the option.
+        option: &'static str,
+    },
+    /// The store shows that the token belongs to a running holder, not to a [detached lease](Lock::acquire_detached).
+    #[error(
+        "this token belongs to a running holder, not to a detached lease; nothing changed. Let that holder release it, or revoke it"
+    )]
+    NotDetached,
 }
 
 crate::debug_as_display!(InvalidLock);
@@ -190,8 +203,19 @@ impl Contention {
             }
             _ if self.is_own => "held by this client itself".to_owned(),
             None | Some("") => "still taken".to_owned(),
-            Some(label) => format!("held by {label}"),
+            Some(label) => format!("held by {label}{}", self.terms_of_detached().unwrap_or_default()),
         }
+    }
+
+    /// Why a detached lease holds the name, and for how long.
+    fn terms_of_detached(&self) -> Option<String> {
+        let info = &self.holder.as_ref()?.info;
+        let duration = info.detached_for()?;
+        let reason = info.reason().map(|reason| format!(" ({reason})")).unwrap_or_default();
+        Some(format!(
+            "{reason} for up to {:.0} s more",
+            self.remaining.unwrap_or(duration).as_secs_f64().ceil()
+        ))
     }
 }
 

@@ -8,6 +8,7 @@ mod all;
 #[cfg(feature = "calendar")]
 mod calendar;
 mod collect;
+mod detached;
 mod election;
 mod error;
 mod former_holder;
@@ -30,6 +31,7 @@ mod zone;
 use std::time::Duration;
 
 pub use all::{Leases, LockAll};
+pub use detached::Detachable;
 pub use election::Election;
 pub use error::{Error, InvalidLock};
 pub use former_holder::FormerHolder;

@@ -21,12 +21,19 @@ pub(super) struct Options {
     pub(super) client: LeaseClient,
     pub(super) settings: Settings,
     pub(super) label: Option<String>,
+    pub(super) meta: Vec<(String, String)>,
     pub(super) wait: Duration,
 }
 
 impl Options {
     pub(super) fn new(client: &LeaseClient) -> Self {
-        Options { client: client.clone(), settings: Settings::new(), label: None, wait: Duration::MAX }
+        Options {
+            client: client.clone(),
+            settings: Settings::new(),
+            label: None,
+            meta: Vec::new(),
+            wait: Duration::MAX,
+        }
     }
 
     /// Warns of each earlier option that `new` resets to its default.
@@ -60,9 +67,12 @@ impl Options {
         let given = &self.settings.holder;
         let holder =
             if given.is_empty() { self.client.0.this_process.get_or_init(this_process) } else { given };
-        let holder = match &self.label {
-            Some(label) => HolderInfo::new(label, holder.meta())?,
-            None => holder.clone(),
+        let holder = match self.label.as_deref() {
+            None if self.meta.is_empty() => holder.clone(),
+            label => {
+                let added = self.meta.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+                HolderInfo::new(label.unwrap_or(holder.label()), holder.meta().chain(added))?
+            }
         };
         let settings = self.settings.clone().holder(holder);
         self.client.refuse(&settings)?;
@@ -113,6 +123,12 @@ macro_rules! option_methods {
         /// The holder's label, as other clients see it. The default is `program@host`.
         pub fn label(mut self, label: impl Into<String>) -> Self {
             self.options.label = Some(label.into());
+            self
+        }
+
+        /// Adds an entry to the holder's metadata, which other clients can read.
+        pub fn meta(mut self, key: impl Into<String>, value: impl Into<String>) -> Self {
+            self.options.meta.push((key.into(), value.into()));
             self
         }
 

@@ -286,12 +286,14 @@ impl Supervisor {
             None if rule.held.is_some() => self.age(holder).await.unwrap_or_default(),
             None => Duration::ZERO,
         };
+        // A detached lease has no process that could renew it or report progress.
+        let has_process = !holder.view.info.is_detached();
         let sight = Sight {
             token,
             age,
-            remaining: holder.view.remaining,
+            remaining: holder.view.remaining.filter(|_| has_process),
             is_waited_for: holder.waiting.is_some_and(|waiting| waiting > 0),
-            progress: self.progress(rule, holder).await,
+            progress: if has_process { self.progress(rule, holder).await } else { None },
         };
         let now = self.client.now();
         let mut watched = match self.watched.remove(&key) {
