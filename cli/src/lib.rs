@@ -71,6 +71,10 @@ enum Command {
     /// Run a command while elected leader, and campaign again after a loss
     #[command(mut_args(|arg| if arg.get_help_heading() == Some("Sharing") { arg.hide(true) } else { arg }))]
     Elect(Box<RunArgs>),
+    /// Take a lease for a fixed time without a command, and print its token
+    Acquire(commands::acquire::AcquireArgs),
+    /// Release a lease that `acquire` took
+    Release(commands::release::ReleaseArgs),
     /// List held leases
     List(commands::list::ListArgs),
     /// Show each holder of a name, with its mode, token and remaining time
@@ -196,6 +200,8 @@ fn dispatch(cli: Cli, behind: Option<Behind>) -> Result<Ending, Failure> {
     match cli.command {
         Command::Run(args) => Ok(commands::run::run(target, *args, behind)),
         Command::Elect(args) => Ok(commands::elect::run(target, *args, behind)),
+        Command::Acquire(args) => Ok(commands::acquire::run(target, &args)),
+        Command::Release(args) => commands::release::run(target, &args),
         Command::List(args) => commands::list::run(target, &args),
         Command::Inspect(args) => commands::inspect::run(target, &args),
         Command::Watch(args) => commands::watch::run(target, &args),

@@ -2,6 +2,7 @@
 //!
 //! To add one, register it in `Command` and `dispatch` (`lib.rs`), and give it a heading in `output/help.rs`.
 
+pub(crate) mod acquire;
 pub(crate) mod check;
 pub(crate) mod completions;
 pub(crate) mod conformance;
@@ -20,6 +21,7 @@ pub(crate) mod list;
 pub(crate) mod man;
 pub(crate) mod migrate;
 pub(crate) mod periods;
+pub(crate) mod release;
 pub(crate) mod reset_periods;
 pub(crate) mod revoke;
 pub(crate) mod run;

@@ -76,6 +76,18 @@ async fn revoke(
         (count, _) => format!("each of the {count} holders of {name:?}"),
     };
     let (by, within) = (args.by.clone().unwrap_or_else(who), show(args.within));
+    let detached = holders.iter().find(|holder| holder.view.info.is_detached());
+    if let Some(holder) = detached {
+        let message = format!(
+            "nobody is listening: {name:?} is {}. Once its work has stopped, end it with `leasehold release` and that token",
+            held_by(&[holder])
+        );
+        if !args.force && holders.len() == 1 {
+            return Err(Failure::new(Exit::Busy, message));
+        }
+        write_line(&format!("leasehold: {message}"));
+    }
+    let learns_at = if detached.is_some() { "check" } else { "renewal" };
     let mut pending = client.revocation(holders, args.within, &by, &args.reason);
     match pending.notify().await {
         Ok(()) => write_line(&format!("leasehold: {whom} must release it within {within}")),
@@ -99,7 +111,7 @@ async fn revoke(
     }
     match standing {
         RevokeStanding::Ended => released(&whom),
-        _ if args.force => force(&pending, args, &whom).await,
+        _ if args.force => force(&pending, args, &whom, learns_at).await,
         standing => {
             let remaining = pending.remaining().await?;
             if remaining.is_empty() {
@@ -125,7 +137,12 @@ fn released(whom: &str) -> Result<Ending, Failure> {
     print(format!("{}{} has released it.\n", whom[..1].to_uppercase(), &whom[1..]))
 }
 
-async fn force(pending: &PendingRevoke, args: &RevokeArgs, whom: &str) -> Result<Ending, Failure> {
+async fn force(
+    pending: &PendingRevoke,
+    args: &RevokeArgs,
+    whom: &str,
+    learns_at: &str,
+) -> Result<Ending, Failure> {
     let forced = match args.keep_for {
         Some(keep_for) => pending.force_out(keep_for).await,
         None => pending.force_until_deadline().await,
@@ -145,5 +162,5 @@ async fn force(pending: &PendingRevoke, args: &RevokeArgs, whom: &str) -> Result
         (Released::Released, keep_for) => format!("The lease stays taken for {}", show(keep_for)),
         _ => return released(whom),
     };
-    print(format!("Forced {whom} out; it learns that at its next renewal. {kept}.\n"))
+    print(format!("Forced {whom} out; it learns that at its next {learns_at}. {kept}.\n"))
 }

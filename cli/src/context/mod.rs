@@ -1,6 +1,7 @@
 //! What commands work with: option values, configuration, the connection to a store, and the job around this process.
 
 pub(crate) mod admin;
+pub(crate) mod admission;
 pub(crate) mod config;
 pub(crate) mod connect;
 pub(crate) mod history;

@@ -233,7 +233,7 @@ fn zone(text: &str) -> Result<Zone, String> {
     Zone::named(text).map_err(|e| e.to_string())
 }
 
-fn key_value(text: &str) -> Result<(String, String), String> {
+pub(crate) fn key_value(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
         _ => Err("write KEY=VALUE".to_owned()),

@@ -43,8 +43,8 @@ use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::{Reporter, Weight};
 use args::RunArgs;
 use observe::Observers;
-use process::caller::Caller;
-use process::signals::Signals;
+pub(crate) use process::caller::Caller;
+pub(crate) use process::signals::Signals;
 use wrapper::behind::Behind;
 use wrapper::parent::Parent;
 pub(crate) use wrapper::plan::StopPlan;
@@ -77,24 +77,12 @@ pub(crate) fn run(target: Target<'_>, args: RunArgs, behind: Option<Behind>) -> 
 }
 
 fn told(failure: Failure, reporter: Reporter) -> Ending {
-    let (code, name) = (failure.ending.code(), failure.ending.name());
     if failure.ending == Exit::Ok.into() {
         let fields = json!({ "message": failure.message });
         reporter.say(Weight::Warning, "skipped", fields, &failure.message);
         return failure.ending;
     }
-    // Busy is an answer and an interruption was asked for: -q is not told.
-    let weight = match failure.ending {
-        Ending::Busy(_) | Ending::Interrupted(_) => Weight::Warning,
-        _ => Weight::Error,
-    };
-    reporter.say(
-        weight,
-        "error",
-        json!({ "code": code, "name": name, "message": failure.message }),
-        &failure.message,
-    );
-    failure.ending
+    failure.report_to(reporter)
 }
 
 fn run_or_fail(

@@ -4,6 +4,11 @@
 //! process that leaves its process group cannot be found on macOS.
 
 pub(crate) mod args;
+// `acquire` needs these two.
+#[path = "process/caller.rs"]
+mod caller;
+#[path = "process/signals.rs"]
+mod signals;
 
 use serde_json::json;
 
@@ -11,6 +16,8 @@ use crate::context::connect::Target;
 use crate::output::exit::{Ending, Exit};
 use crate::output::report::{Reporter, Weight};
 use args::RunArgs;
+pub(crate) use caller::Caller;
+pub(crate) use signals::Signals;
 
 /// Refuses before the store is contacted.
 pub(crate) fn run(_: Target<'_>, args: RunArgs, _: Option<behind::Behind>) -> Ending {

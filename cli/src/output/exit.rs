@@ -2,6 +2,10 @@
 
 use std::fmt;
 
+use serde_json::json;
+
+use crate::output::report::{Reporter, Weight};
+
 /// How the program ends by its own doing. The numbers are those of sysexits.h, env(1) and
 /// timeout(1), out of the way of what commands use themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +62,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Usage,
         code: 64,
         name: "usage",
-        meaning: "The command line is invalid. Examples are an unknown flag, a bad duration and an invalid lease name. `run` also uses this code if it would wait for a run that it is nested in.",
+        meaning: "The command line is invalid. Examples are an unknown flag, a bad duration and an invalid lease name. `run` and `acquire` also use this code if they would wait for a run that they are nested in, and `release` uses it for the token of a running job.",
         advice: "Read the message; `leasehold help` lists the flags.",
     },
     Row {
@@ -86,7 +90,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Lost,
         code: 76,
         name: "lost",
-        meaning: "The lease was lost or reached a limit while the command ran. The command was stopped (unless --on-lost warn), and its own exit code is discarded. The code is also used if the guardian hung and the command was stopped. From `check`, `fence`, `step`, `revoke` and `force-release`, the token is stale.",
+        meaning: "The lease was lost or reached a limit while the command ran. The command was stopped (unless --on-lost warn), and its own exit code is discarded. The code is also used if the guardian hung and the command was stopped. From `check`, `fence`, `step`, `release`, `revoke` and `force-release`, the token is stale.",
         advice: "Read the cause in the message. The work may be incomplete.",
     },
     Row {
@@ -214,6 +218,19 @@ impl Failure {
 
     pub(crate) fn config(message: impl fmt::Display) -> Self {
         Self::new(Exit::Config, message)
+    }
+
+    /// Reports it as the event `error`.
+    pub(crate) fn report_to(self, reporter: Reporter) -> Ending {
+        // Busy is an answer and an interruption was asked for: -q is not told.
+        let weight = match self.ending {
+            Ending::Busy(_) | Ending::Interrupted(_) => Weight::Warning,
+            _ => Weight::Error,
+        };
+        let fields =
+            json!({ "code": self.ending.code(), "name": self.ending.name(), "message": self.message });
+        reporter.say(weight, "error", fields, &self.message);
+        self.ending
     }
 
     /// Prints the message on stderr.

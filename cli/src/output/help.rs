@@ -6,7 +6,7 @@ use crate::output::exit;
 
 /// Headings of the subcommands. clap has headings only for options.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run jobs", &["run", "elect", "check", "fence", "step"]),
+    ("Run jobs", &["run", "elect", "acquire", "release", "check", "fence", "step"]),
     ("Observe leases", &["list", "inspect", "watch", "top", "history", "timeline", "periods"]),
     ("Manage holders", &["revoke", "force-release", "supervise", "limit", "reset-periods"]),
     ("Manage stores", &["init", "doctor", "conformance", "migrate", "epoch", "gc"]),
@@ -22,6 +22,8 @@ const EXAMPLES: &[&str] = &[
     "run --once-per day --tz Europe/Athens report -- ./report.sh",
     "run --once-for v1.4.2 migrate -- ./migrate.sh",
     "elect scheduler -- ./scheduler",
+    "acquire deploy --for 45m --wait 10m --owner build-812",
+    "release deploy --token 1796075596524000",
     "fence reports --replace report.csv",
     "step import download -- ./download.sh",
     "list jobs/ --json",

@@ -131,7 +131,9 @@ pub(crate) fn held_by(seen: &Contention) -> String {
             format!("held by {readers}{label}(#{}){since}", holder.fingerprint)
         }
     };
-    if let Some(remaining) = seen.remaining {
+    if let Some(terms) = seen.holder.as_ref().and_then(crate::output::show::detached_terms) {
+        text.push_str(&format!(", {terms}"));
+    } else if let Some(remaining) = seen.remaining {
         // Nobody can renew what nobody holds.
         let unless = if seen.holder.is_some() { " unless renewed" } else { "" };
         text.push_str(&format!(", for {} at most{unless}", show(remaining)));

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold::{HoldMode, Holder, HolderView, Holders, Inspection};
+use leasehold::{HoldMode, Holder, HolderInfo, HolderView, Holders, Inspection};
 use serde_json::{Value, json};
 
 use crate::output::duration::{is_endless, show};
@@ -48,12 +48,29 @@ pub(crate) fn with_place(meta: &[(String, String)]) -> Vec<(String, String)> {
     meta.iter().cloned().chain(place.map(|(key, value)| (key.to_owned(), value))).collect()
 }
 
+/// When a detached lease expires; none for any other holder.
+fn detached_until(holder: &HolderView) -> Option<String> {
+    let duration = holder.info.detached_for()?;
+    let (from_ms, left) = match holder.acquired_unix_ms {
+        Some(since) => (since, duration),
+        None => (millis(unix_now()), holder.remaining.unwrap_or(duration)),
+    };
+    Some(rfc3339(from_ms.saturating_add(millis(left))))
+}
+
+/// Until when and why a detached lease holds its name; none for any other holder.
+pub(crate) fn detached_terms(holder: &HolderView) -> Option<String> {
+    let reason = holder.info.reason().map(|reason| format!(" ({})", plain(reason))).unwrap_or_default();
+    Some(format!("detached until {}{reason}", detached_until(holder)?))
+}
+
 pub(crate) fn describe(holder: &HolderView) -> String {
     let label = match holder.info.label() {
         "" => String::new(),
         label => format!("{} ", plain(label)),
     };
-    format!("held by {label}(#{}) with token {}", holder.fingerprint, holder.token)
+    let terms = detached_terms(holder).map(|terms| format!(", {terms}")).unwrap_or_default();
+    format!("held by {label}(#{}) with token {}{terms}", holder.fingerprint, holder.token)
 }
 
 pub(crate) fn held(inspection: &Inspection) -> String {
@@ -64,22 +81,27 @@ pub(crate) fn held(inspection: &Inspection) -> String {
     }
 }
 
-/// Leaves out the key in which readers publish their grant's owner ID, which permits a release.
+/// Leaves out the key in which readers publish their grant's owner ID, which permits a release, and the mark of a
+/// detached lease.
 fn shown_meta(holder: &HolderView) -> impl Iterator<Item = (&str, &str)> {
-    holder.info.meta().filter(|(key, _)| *key != "leasehold.readers")
+    holder.info.meta().filter(|(key, _)| ![HolderInfo::READERS_KEY, HolderInfo::DETACHED_KEY].contains(key))
 }
 
 pub(crate) fn holder_json(holder: &HolderView) -> Value {
     let meta: serde_json::Map<String, Value> =
         shown_meta(holder).map(|(key, value)| (key.to_owned(), json!(value))).collect();
-    json!({
+    let mut json = json!({
         "fingerprint": holder.fingerprint,
         "token": holder.token.to_string(),
         "label": holder.info.label(),
         "meta": meta,
         "acquired_at": holder.acquired_unix_ms.map(rfc3339),
         "remaining_ms": holder.remaining.map(millis),
-    })
+    });
+    if let Some(until) = detached_until(holder) {
+        json["detached_until"] = json!(until);
+    }
+    json
 }
 
 pub(crate) fn inspection_json(inspection: &Inspection) -> Value {
@@ -156,6 +178,8 @@ pub(crate) fn table(found: &[Holders], columns: Columns) -> String {
     if columns == Columns::Wide {
         head.extend(["HOST", "PID"]);
     }
+    let has_notes = found.iter().flat_map(|seen| &seen.holders).any(|holder| holder.view.info.is_detached());
+    head.extend(has_notes.then_some("NOTE"));
     let mut rows = vec![head.into_iter().map(str::to_owned).collect::<Vec<String>>()];
     let now = unix_now();
     let dash = || "-".to_owned();
@@ -189,6 +213,7 @@ pub(crate) fn table(found: &[Holders], columns: Columns) -> String {
                 let meta = |key: &str| view.info.meta().find(|(known, _)| *known == key);
                 row.extend(["host", "pid"].map(|key| meta(key).map_or_else(dash, |(_, v)| v.to_owned())));
             }
+            row.extend(detached_terms(view));
             rows.push(row);
         }
         for kept in seen.kept() {
@@ -242,7 +267,9 @@ pub(crate) fn card(inspection: &Inspection) -> String {
         if let Some(ms) = holder.acquired_unix_ms {
             text.push_str(&format!("since     {}\n", rfc3339(ms)));
         }
-        if let Some(remaining) = holder.remaining {
+        if let Some(until) = detached_until(holder) {
+            text.push_str(&format!("until     {until} (detached: no process renews it)\n"));
+        } else if let Some(remaining) = holder.remaining {
             text.push_str(&format!("ends in   {} unless renewed\n", show(remaining)));
         }
     }

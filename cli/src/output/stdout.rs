@@ -1,10 +1,34 @@
 //! Writes the answer of a command to stdout.
 
 use std::io::{ErrorKind, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use crate::output::exit::{Ending, Exit, Failure};
+
+static WAS_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Runs before Rust's runtime, which replaces a closed stdout with `/dev/null`.
+#[ctor::ctor(unsafe)]
+fn look_at_stdout() {
+    WAS_CLOSED.store(rustix::io::fcntl_getfd(rustix::stdio::stdout()).is_err(), Ordering::Relaxed);
+}
+
+/// Fails if the program was started without a stdout for its token.
+pub(crate) fn refuse_closed() -> Result<(), Failure> {
+    if WAS_CLOSED.load(Ordering::Relaxed) { Err(undelivered("it is closed")) } else { Ok(()) }
+}
+
+/// Writes a token, which must reach its reader. `Stdout` would ignore a descriptor that is not open for writing.
+pub(crate) fn deliver(text: &str) -> Result<(), Failure> {
+    let stdout = rustix::stdio::stdout().try_clone_to_owned().map_err(undelivered)?;
+    std::fs::File::from(stdout).write_all(text.as_bytes()).map_err(undelivered)
+}
+
+fn undelivered(cause: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Internal, format_args!("cannot write the token to stdout: {cause}; nothing is held"))
+}
 
 /// Writes to stdout, maybe nothing. Whether anybody reads it.
 pub(crate) fn write(text: impl AsRef<[u8]>) -> Result<bool, Failure> {

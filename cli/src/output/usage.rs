@@ -64,11 +64,11 @@ pub(crate) fn report(error: &clap::Error) -> Ending {
                 text.replace(&format!("{word}'"), &format!("{shown}'")).replace(&format!("{word:?}"), &shown);
         }
     }
-    if matches!(subcommand, Some("release" | "unlock")) {
-        text.push_str("\n`leasehold run` releases its lease when the command exits. To end another holder's lease, use `revoke` or `force-release`.\n");
+    if subcommand == Some("unlock") {
+        text.push_str("\n`leasehold run` releases its lease when the command exits, and `release` ends a lease that `acquire` took. To end another holder's lease, use `revoke` or `force-release`.\n");
     }
-    if matches!(subcommand, Some("lock" | "acquire")) {
-        text.push_str("\nTo hold a lease while a command runs, use `leasehold run NAME -- COMMAND`.\n");
+    if subcommand == Some("lock") {
+        text.push_str("\nTo hold a lease while a command runs, use `leasehold run NAME -- COMMAND`. To hold one without a command, use `acquire`.\n");
     }
     let _ = std::io::stderr().write_all(text.as_bytes());
     Exit::Usage.into()

@@ -2,6 +2,7 @@
 
 #![allow(dead_code, unreachable_pub)] // a module of every test file, each of which uses a part of it
 
+pub mod detached;
 pub mod program;
 pub mod reading;
 
@@ -19,6 +20,8 @@ pub const SOON: Duration = Duration::from_secs(20);
 /// A directory, a SQLite store in it, and the program.
 pub struct Bench {
     pub scratch: Scratch,
+    /// Further variables for every program, such as a store's credentials.
+    pub env: Vec<(&'static str, String)>,
 }
 
 /// What one run of the program gave.
@@ -46,7 +49,7 @@ impl From<Output> for Ran {
 
 impl Bench {
     pub fn new() -> Self {
-        Bench { scratch: Scratch::new() }
+        Bench { scratch: Scratch::new(), env: Vec::new() }
     }
 
     pub fn url(&self) -> String {
@@ -73,6 +76,7 @@ impl Bench {
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())
             .env("HOME", self.path("home"))
             .env("USER", "tester")
+            .envs(self.env.iter().cloned())
             .current_dir(self.scratch.path())
             .stdin(Stdio::null())
             .stdout(Stdio::piped())

@@ -7,6 +7,7 @@ mod admin;
 mod codes;
 mod conformance;
 mod deadline;
+mod detached;
 mod first_signal;
 mod gc;
 mod history;

@@ -15,6 +15,7 @@ mod sabotage;
 
 mod crowd;
 mod dashboard;
+mod detached;
 mod dist;
 mod doctor;
 mod failovers;

@@ -9,15 +9,32 @@ mod place;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use leasehold::history::{AuditRecord, read_matching, read_store};
+use leasehold::history::{AuditRecord, History, Recorder, read_matching, read_store};
 use leasehold::{LeaseClient, LeaseName};
 
 use crate::context::connect::Target;
-use crate::output::exit::Failure;
+use crate::output::exit::{Exit, Failure};
 use crate::output::report::write_line;
 
 pub(crate) use open::{checked_holds, known_until};
 pub(crate) use place::{FLUSH_LIMIT, HISTORY_VAR, Place, refused};
+
+#[derive(Debug, Args)]
+pub(crate) struct Recording {
+    /// Record an audit log, as `run --history` does [env: LEASEHOLD_HISTORY]
+    #[arg(long, value_name = "auto|FILE")]
+    history: Option<PathBuf>,
+}
+
+impl Recording {
+    /// Records this process's grants and releases from now on, if the user has asked for a history.
+    pub(crate) async fn start(&self, client: &LeaseClient, by: &str) -> Result<Option<History>, Failure> {
+        let Some(place) = Place::chosen(self.history.as_deref()) else { return Ok(None) };
+        let history = place.open(client).await?;
+        Recorder::new(history.clone(), by).install().map_err(|e| Failure::new(Exit::Internal, e))?;
+        Ok(Some(history))
+    }
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct Files {
