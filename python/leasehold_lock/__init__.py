@@ -1,10 +1,12 @@
 """Distributed locks that survive a busy interpreter and a fork. Start with `Client`."""
 
-from ._client import Client
-from ._errors import ConfigError, Error, Held, Lost, Nested, Unavailable
-from ._lease import Lease
-from ._lock import Election, Leader, Lock
+from ._client import Client, Options
+from ._election import Election, Leader
+from ._errors import Closed, ConfigError, Error, Held, Holder, Lost, Nested, Unavailable
+from ._lease import Duration, Lease
+from ._lock import Lock
 from ._once import SKIPPED, Period, Skipped
 
-__all__ = ["SKIPPED", "Client", "Election", "Leader", "Lease", "Lock", "Period", "Skipped"]
-__all__ += ["ConfigError", "Error", "Held", "Lost", "Nested", "Unavailable"]
+__all__ = ["SKIPPED", "Client", "Election", "Holder", "Leader", "Lease", "Lock", "Period", "Skipped"]
+__all__ += ["Closed", "ConfigError", "Error", "Held", "Lost", "Nested", "Unavailable"]
+__all__ += ["Duration", "Options"]

@@ -3,18 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import sys
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
+import weakref
+from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from . import _native, _stopping
-from ._errors import Lost
+from ._errors import ConfigError, Lost
 from ._lease import Lease
+from ._request import Request
+from ._statement import Statement, exit_method, statement_of
 from ._wait import LoopBell, await_call, loop_bell, wait
+
+T = TypeVar("T")
+
+# anyio cancels a task again at each await. The release gets this many seconds all the same.
+_CANCELLED_GRACE = 1.0
 
 # A context tells apart the requests that share a pool's thread.
 _entered: ContextVar[tuple[Block, ...]] = ContextVar("leasehold_lock", default=())
@@ -34,65 +42,159 @@ def _cancellations(task: asyncio.Task[Any], withdraw_one: bool = False) -> int:
 
 def enclosing_blocks(name: str) -> list[Block]:
     """The open blocks of `name` around the caller, outermost first. Their tasks and threads have none."""
-    blocks = [block for block in _entered.get() if block.lease.name == name and block in open_blocks]
+    blocks = [block for block in _entered.get() if block.lease.name == name and block.is_open()]
     if not blocks:
         return blocks
     thread, task = threading.get_ident(), _current_task()
     return [block for block in blocks if block.thread == thread and block.task in (None, task)]
 
 
-class Block:
-    """Opens when its lease is granted."""
+def enclosing_leases(name: str) -> list[_native.Lease]:
+    return [block.held for block in enclosing_blocks(name)]
 
-    def __init__(self, name: str, held: _native.Lease) -> None:
-        self.held = held
-        self.lease = Lease(name, held)
+
+def acquiring(
+    request: Request, job: _native.Job | None = None, session: _native.Session | None = None
+) -> Callable[[_native.Bell], _native.Call[_native.Lease]]:
+    return partial(
+        (session or request.session()).acquire, request.options, job, enclosing_leases(request.name)
+    )
+
+
+def finished(result: T) -> T:
+    """Refuses the result of a function whose work would start only after the release."""
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise ConfigError("an awaitable or a generator would run without the lock: finish its work first")
+    return result
+
+
+class Block:
+    """Opens when its lease is granted. It can be entered once."""
+
+    held: _native.Lease
+    lease: Lease
+    was_lost = False
+    # Its callback releases the lease. None if the block was not entered by a `with` statement.
+    statement: Statement | None = None
+    _watch: tuple[LoopBell, _native.Call[bool]] | None = None
+    # How many cancellations the task had before the one for a loss.
+    _cancelled_after: int | None = None
+
+    def __init__(
+        self, request: Request, job: _native.Job | None = None, session: _native.Session | None = None
+    ):
+        self._name = request.name
+        # It keeps the client until the release has begun, or the exit would not wait for that.
+        self._request: Request | None = request
+        self._acquire = acquiring(request, job, session)
         self.thread = threading.get_ident()
         self.task = _current_task()
-        self.was_lost = False
-        self._watch: tuple[LoopBell, _native.Call[bool]] | None = None
-        # How many cancellations the task had before the one for a loss.
-        self._cancelled_after: int | None = None
+
+    def __enter__(self) -> Lease:
+        return self.enter(statement_of(self))
+
+    async def __aenter__(self) -> Lease:
+        return await self.aenter(statement_of(self))
+
+    @exit_method
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        self.leave(error)
+
+    @exit_method
+    def __aexit__(
+        self, kind: object, error: BaseException | None, traceback: object
+    ) -> Coroutine[Any, Any, None]:
+        return self.aleave(error)
+
+    def enter(self, statement: Statement | None) -> Lease:
+        try:
+            self.held = wait(self._acquire)
+            return self._open(statement)
+        except BaseException:
+            self.abandon()
+            raise
+
+    async def aenter(self, statement: Statement | None) -> Lease:
+        try:
+            self.held = await await_call(self._acquire)
+            # Only a body that awaits can be cancelled, so the watch starts then.
+            if task := self.task:
+                task.get_loop().call_soon(self._watch_loss, task, _cancellations(task))
+            return self._open(statement)
+        except BaseException:
+            self.abandon()
+            raise
+
+    def _open(self, statement: Statement | None) -> Lease:
+        # A context keeps its last block, which must not keep the connection open.
+        del self._acquire
+        self.lease = Lease(self._name, self.held)
+        if statement:
+            self.statement = weakref.ref(statement(), self.held.interrupt)
         _entered.set((*filter(open_blocks.__contains__, _entered.get()), self))
         open_blocks.add(self)
+        return self.lease
 
-    def cancel_on_loss(self) -> None:
-        # Only a body that awaits can be cancelled, so the watch starts then.
-        if task := self.task:
-            task.get_loop().call_soon(self._watch_loss, task, _cancellations(task))
+    def is_open(self) -> bool:
+        if self.statement and not self.statement():
+            open_blocks.discard(self)
+        return self in open_blocks
+
+    def abandon(self) -> None:
+        """Closes the block, and releases its lease in the background."""
+        if hasattr(self, "held"):
+            self.held.abandon()
+        open_blocks.discard(self)
+        self._request = None
 
     def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
         def on_end() -> None:
-            if self in open_blocks and call.result() and task.cancel():
+            if self.is_open() and call.result() and task.cancel():
                 self._cancelled_after = earlier
 
-        if self in open_blocks:
+        if self.is_open():
             bell, call = self._watch = loop_bell(), self.held.ended(None, loop_bell().bell)
             # Deferred, because the task itself may be running when the bell is read.
             bell.watch(call, partial(task.get_loop().call_soon, on_end))
 
-    def __enter__(self) -> Lease:
-        return self.lease
-
-    async def __aenter__(self) -> Lease:
-        return self.lease
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        if self._close(error):
-            with self._releasing(error):
+    def leave(self, error: BaseException | None) -> None:
+        try:
+            if self._close(error):
                 wait(partial(self.held.complete, error is None))
+        except Lost:
+            if self._note_loss(error):
+                raise
+        finally:
+            self.abandon()
 
-    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        task = self.task
-        if self._close(error):
+    def aleave(self, error: BaseException | None) -> Coroutine[Any, Any, None]:
+        # The statement drops `__aexit__` before it awaits the result, which therefore takes its place.
+        leaving = self._aleave(error)
+        try:
+            self.statement = weakref.ref(leaving, self.held.interrupt)
+        except BaseException:
+            leaving.close()
+            raise
+        return leaving
+
+    async def _aleave(self, error: BaseException | None) -> None:
+        try:
+            task = self.task
+            if not self._close(error):
+                return
             if task and self._cancelled_after is not None:
                 is_only_ours = _cancellations(task, withdraw_one=True) <= self._cancelled_after
                 if is_only_ours and isinstance(error, asyncio.CancelledError):
                     error = None
-            with self._releasing(error):
-                # A coroutine that is being closed may not await.
-                if not isinstance(error, GeneratorExit):
-                    await await_call(partial(self.held.complete, error is None))
+            # A coroutine that is being closed may not await.
+            if not isinstance(error, GeneratorExit):
+                grace = _CANCELLED_GRACE if isinstance(error, asyncio.CancelledError) else 0
+                await await_call(partial(self.held.complete, error is None), grace)
+        except Lost:
+            if self._note_loss(error):
+                raise
+        finally:
+            self.abandon()
 
     def _close(self, error: BaseException | None) -> bool:
         """Returns whether this process has to release the lease."""
@@ -107,14 +209,7 @@ class Block:
         _stopping.note(error)
         return was_open and not self.held.is_inherited()
 
-    @contextmanager
-    def _releasing(self, error: BaseException | None) -> Iterator[None]:
-        try:
-            yield
-        except Lost:
-            self.was_lost = True
-            # A loss replaces the body's error, unless that is a loss too, or Ctrl-C or a cancellation.
-            if error is None or (isinstance(error, Exception) and not isinstance(error, Lost)):
-                raise
-        finally:
-            self.held.abandon()
+    def _note_loss(self, error: BaseException | None) -> bool:
+        """Returns whether the loss replaces the body's error: not another loss, Ctrl-C or a cancellation."""
+        self.was_lost = True
+        return error is None or (isinstance(error, Exception) and not isinstance(error, Lost))

@@ -6,15 +6,18 @@ import atexit
 import threading
 import weakref
 from collections.abc import Callable
+from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Literal, TypedDict
 
 from . import _native
 from ._block import open_blocks
+from ._election import Election
 from ._errors import ConfigError
-from ._lease import Duration
-from ._lock import Election, Lock, Request
+from ._lease import Duration, acquired
+from ._lock import Lock
 from ._once import OnceFor, OncePer, decorate
+from ._request import Name, Request
 from ._stopping import flush_timeout
 from ._wait import await_call, forward_warnings, wait
 
@@ -35,6 +38,14 @@ class Options(TypedDict, total=False):
     progress_every: Duration | None  # Ends the lease without a `report_progress` for this long.
     lock_delay: Duration | None  # Keeps the name for this long after a loss, a cancellation or Ctrl-C.
     label: str | None  # The holder's label, as other clients see it.
+    meta: dict[str, str] | None  # Further text about the holder, such as a "reason".
+    min_hold: Duration | None  # Keeps the name for at least this long after the grant.
+    deadline: datetime | None  # Ends the lease at this time, which needs a time zone.
+    stop_margin: Duration | None  # Reports the loss this long before the lease ends.
+    outage_limit: Duration | None  # Raises `Unavailable` if an outage during the wait lasts this long.
+    renew_every: Duration | None  # The time between renewals; a third of the TTL.
+    attempt_timeout: Duration | None  # Retries a renewal that takes this long.
+    retry_budget: Duration | None  # Stops retrying a renewal after this time.
 
 
 class Client:
@@ -46,54 +57,88 @@ class Client:
         _clients.add(self)
 
     def lock(
-        self, name: str, *, shared: bool = False, limit: int | None = None, **options: Unpack[Options]
+        self,
+        name: Name,
+        *,
+        shared: bool = False,
+        limit: int | None = None,
+        permits: int | None = None,
+        **options: Unpack[Options],
     ) -> Lock:
-        """An exclusive lock, a `shared` one, or one of `limit` permits. Its `with` block acquires it."""
-        return Lock(Request(self._own, name, {"shared": shared, "limit": limit, **options}))
+        """An exclusive lock, a `shared` one, or `permits` of `limit` permits. Nothing is acquired yet.
+
+        The name of a decorator can be a function of the call's arguments.
+        """
+        return Lock(
+            Request(self._session, name, {"shared": shared, "limit": limit, "permits": permits, **options})
+        )
 
     def election(self, name: str, **options: Unpack[Options]) -> Election:
         """The election of this name."""
-        return Election(Request(self._own, name, options, is_election=True))
+        return Election(Request(self._session, name, options, is_election=True))
 
     def once_per(
         self,
-        name: str,
+        name: Name,
         period: Literal["hour", "day", "week", "month"] | Duration,
         *,
         tz: str | None = None,
+        offset: Duration | None = None,
         **options: Unpack[Options],
     ) -> OncePer:
-        """Decorates `work(lease, period, ...)`, so that it succeeds at most once per period on all hosts."""
-        job = _native.Job.per(period, tz)
-        return partial(decorate, Request(self._own, name, options), lambda *_, **__: job, 2)
+        """Decorates `work(lease, period, ...)`, so that all hosts skip it once its period is recorded.
+
+        It can run again if it raises, loses its lease, or its process dies before the record is written.
+        """
+        job = _native.Job.per(period, tz, offset)
+        return partial(decorate, Request(self._session, name, options), lambda *_, **__: job, 2)
 
     def once_for(
         self,
-        name: str,
+        name: Name,
         key: Callable[..., str],
         *,
         forget_after: Duration | None = None,
         **options: Unpack[Options],
     ) -> OnceFor:
-        """Decorates `work(lease, ...)`, so that it succeeds at most once for each `key(...)` on all hosts."""
+        """Decorates `work(lease, ...)`, so that all hosts skip it once its `key(...)` is recorded.
+
+        It can run again as with `once_per`. The keys of one name run one at a time.
+        """
         if not callable(key):
             raise ConfigError("key must be a function that takes the job's arguments and returns a str")
 
         def job(*args: object, **kwargs: object) -> _native.Job:
             return _native.Job.keyed(key(*args, **kwargs), forget_after)
 
-        return partial(decorate, Request(self._own, name, options), job, 1)
+        return partial(decorate, Request(self._session, name, options), job, 1)
+
+    def check_detached(self, name: str, token: int | str) -> None:
+        """Asks the store, and raises `Lost` unless this token of a detached lease still holds `name`."""
+        wait(partial(self._session().check_detached, name, token))
+
+    async def acheck_detached(self, name: str, token: int | str) -> None:
+        """The async form of `check_detached`."""
+        await await_call(partial(self._session().check_detached, name, token))
+
+    def release_detached(self, name: str, token: int | str) -> None:
+        """Releases a lease of `Lock.acquire_detached`. Raises `Lost` if the token no longer holds `name`."""
+        wait(partial(self._session().release_detached, name, token))
+
+    async def arelease_detached(self, name: str, token: int | str) -> None:
+        """The async form of `release_detached`."""
+        await await_call(partial(self._session().release_detached, name, token))
 
     def get(self, name: str, key: str) -> bytes | None:
         """Reads the fenced value that a holder of `name` wrote with `Lease.put`."""
-        return wait(partial(self._own().get, name, key))
+        return wait(partial(self._session().get, name, key))
 
     async def aget(self, name: str, key: str) -> bytes | None:
         """The async form of `get`."""
-        return await await_call(partial(self._own().get, name, key))
+        return await await_call(partial(self._session().get, name, key))
 
     def close(self, timeout: Duration | None = None) -> None:
-        """Disconnects until the next use. Leases that are still held are lost.
+        """Disconnects until the next use. Leases that are still held are lost, and elections raise `Closed`.
 
         It first waits for records and releases that an outage has delayed; `timeout` cuts that short.
         """
@@ -112,10 +157,10 @@ class Client:
     def __reduce__(self) -> tuple[type[Client], tuple[str]]:
         return Client, (self._url,)
 
-    def _own(self) -> _native.Client:
+    def _session(self) -> _native.Session:
         if self._inner.is_inherited():
             self._inner = _native.Client(self._url)
-        return self._inner
+        return self._inner.session()
 
 
 @atexit.register
@@ -125,8 +170,10 @@ def _release_at_exit() -> None:
     for block in open_blocks.copy():
         if block.thread == this_thread:
             open_blocks.discard(block)
-            block.held.mark_cut_off()
-            block.held.abandon()
+            block.held.interrupt()
+    for held, (thread, _) in acquired.copy().items():
+        if thread == this_thread:
+            held.interrupt()
     for inner in [*(client._inner for client in list(_clients)), *_discarded]:
         if inner.is_used():
             wait(partial(inner.flush, False, flush_timeout()))

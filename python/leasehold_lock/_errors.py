@@ -1,8 +1,23 @@
 """The exceptions. Their messages say what to do, and hold no secrets."""
 
+from typing import NamedTuple
+
+
+class Holder(NamedTuple):
+    """A lock's holder, as other clients see it."""
+
+    label: str
+    token: int
+    meta: dict[str, str]
+    remaining: float | None  # Seconds until its lease expires unless it is renewed, if the store tells.
+
 
 class Error(Exception):
     """The base of all exceptions of this package."""
+
+
+class Closed(Error):
+    """`Client.close` has ended this call, or this election's campaign."""
 
 
 class ConfigError(Error, ValueError):
@@ -11,6 +26,16 @@ class ConfigError(Error, ValueError):
 
 class Held(Error):
     """The lock was still taken when the wait ended. Nothing was acquired."""
+
+    _holder: tuple[str, int, list[tuple[str, str]], float | None] | None = None
+
+    @property
+    def holder(self) -> Holder | None:
+        """Who was seen last. None if the name was only reserved, as for an earlier waiter or a lock delay."""
+        if self._holder is None:
+            return None
+        label, token, meta, remaining = self._holder
+        return Holder(label, token, dict(meta), remaining)
 
 
 class Lost(Error):

@@ -1,13 +1,22 @@
 """A held lease."""
 
+import threading
 from datetime import timedelta
 from functools import partial
 from typing import NoReturn, TypeAlias
 
-from . import _native
+from . import _native, _stopping
+from ._errors import ConfigError
+from ._request import Request
 from ._wait import await_call, forward_warnings, wait
 
 Duration: TypeAlias = float | timedelta
+
+# The unreleased leases of `Lock.acquire`, which stay held even if their callers drop them. Each has its
+# thread, and the request that keeps its client for the exit.
+acquired: dict[_native.Lease, tuple[int, Request]] = {}
+# Lost leases that nobody releases are removed whenever there are this many more.
+_SWEEP_EVERY = 256
 
 
 class Lease:
@@ -24,7 +33,7 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """For how many seconds the lease stays valid without another renewal; zero once it has ended."""
+        """For how many seconds the work may go on without another renewal; zero once the lease has ended."""
         return self._held.remaining()
 
     def check(self) -> None:
@@ -53,8 +62,53 @@ class Lease:
         """The async form of `put`."""
         await await_call(partial(self._held.put, key, value))
 
+    def release(self) -> None:
+        """Releases a lease of `Lock.acquire`, from any thread. Raises `Lost` if it had ended before.
+
+        A second call does nothing.
+        """
+        raise ConfigError(
+            "this lease is released when its block ends: to release it yourself, use `acquire()`"
+        )
+
+    async def arelease(self) -> None:
+        """The async form of `release`."""
+        self.release()
+
     def __repr__(self) -> str:
         return f"<Lease {self.name!r} token={self.token} remaining={self.remaining:.1f}>"
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("a lease cannot be copied or pickled: pass its token")
+
+
+class AcquiredLease(Lease):
+    """A lease that belongs to no block."""
+
+    def __init__(self, request: Request, held: _native.Lease) -> None:
+        super().__init__(request.name, held)
+        if len(acquired) % _SWEEP_EVERY == _SWEEP_EVERY - 1:
+            for other in acquired.copy():
+                if not other.remaining():
+                    acquired.pop(other, None)
+        self._first_release = threading.Lock()
+        acquired[held] = threading.get_ident(), request
+
+    def release(self) -> None:
+        if self._first_release.acquire(blocking=False):
+            try:
+                wait(partial(self._held.complete, True))
+            finally:
+                self._forget()
+
+    async def arelease(self) -> None:
+        if self._first_release.acquire(blocking=False):
+            try:
+                await await_call(partial(self._held.complete, True))
+            finally:
+                self._forget()
+
+    def _forget(self) -> None:
+        self._held.abandon()
+        acquired.pop(self._held, None)
+        _stopping.note(None)

@@ -1,136 +1,156 @@
-"""Locks and elections."""
+"""Locks."""
 
 from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
-from functools import partial
-from typing import NamedTuple, TypeVar
+from functools import partial, wraps
+from types import FrameType
+from typing import Any, TypeVar, cast
 
 from . import _native
-from ._block import Block, enclosing_blocks
-from ._errors import ConfigError, Lost
-from ._lease import Lease
+from ._block import Block, acquiring, enclosing_blocks, enclosing_leases, finished
+
+# Results that earlier versions pickled look for it here.
+from ._election import Leader as Leader
+from ._errors import ConfigError
+from ._lease import AcquiredLease, Duration, Lease
+from ._request import Request
+from ._statement import exit_method, statement_of
 from ._wait import await_call, wait
 
-T = TypeVar("T")
-Connect = Callable[[], _native.Client]
-
-
-class Request:
-    """A name and its options, which can be acquired any number of times."""
-
-    def __init__(self, client: Connect, name: str, options: Mapping[str, object], is_election: bool = False):
-        self.client = client
-        self.name = name
-        self.options = _native.Options(name, options, is_election)
-
-    def enter(self, job: _native.Job | None = None) -> Block:
-        return Block(self.name, wait(self._acquire(job)))
-
-    async def aenter(self, job: _native.Job | None = None) -> Block:
-        block = Block(self.name, await await_call(self._acquire(job)))
-        block.cancel_on_loss()
-        return block
-
-    def _acquire(self, job: _native.Job | None) -> Callable[[_native.Bell], _native.Call[_native.Lease]]:
-        enclosing = [block.held for block in enclosing_blocks(self.name)]
-        return partial(self.client().acquire, self.options, job, enclosing)
-
-
-def finished(result: T) -> T:
-    """Refuses the result of a function whose work would start only after the release."""
-    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
-        raise ConfigError("an awaitable or a generator would run without the lock: finish its work first")
-    return result
+F = TypeVar("F", bound=Callable[..., Any])
 
 
 def _opener() -> object:
     """The frame of the `with` statement that enters or leaves a `Lock`, or the exit stack that does."""
-    frame = sys._getframe(3)
+    frame = sys._getframe(2)
     stack = frame.f_locals.get("self") if frame.f_globals.get("__name__") == "contextlib" else None
     return stack if isinstance(stack, (ExitStack, AsyncExitStack)) else frame
 
 
+def _is_pool(opener: object) -> bool:
+    """A pool's thread works for many holders, so its context does not tell them apart."""
+    return isinstance(opener, FrameType) and opener.f_globals.get("__name__") == "concurrent.futures.thread"
+
+
 class Lock:
-    """A lock for `with` and `async with`. Threads and tasks may share it, and then exclude each other."""
+    """A lock for `with`, for `acquire` or as a decorator. Threads and tasks may share it."""
 
     def __init__(self, request: Request) -> None:
         self._request = request
         # Each open block, with the result of `_opener`.
         self._blocks: dict[Block, object] = {}
+        # How many of those blocks were left by an exit that could have meant another.
+        self._unmatched = 0
+
+    def acquire(self) -> Lease:
+        """Waits for the lock, and returns a lease that is renewed until its `release`."""
+        return AcquiredLease(self._request, wait(acquiring(self._request)))
+
+    async def aacquire(self) -> Lease:
+        """The async form of `acquire`. A loss does not cancel the task."""
+        return AcquiredLease(self._request, await await_call(acquiring(self._request)))
+
+    def acquire_detached(self, duration: Duration) -> int:
+        """Waits for the lock, takes it for `duration`, and returns the token for `Client.release_detached`.
+
+        The lease outlives this process. Nothing renews it, and nothing stops the work when it expires.
+        """
+        return wait(self._detaching(duration)).detach()
+
+    async def aacquire_detached(self, duration: Duration) -> int:
+        """The async form of `acquire_detached`."""
+        return (await await_call(self._detaching(duration))).detach()
+
+    def locked(self) -> bool:
+        """Whether the name or any of its permits is taken, by anybody. The answer can be outdated at once."""
+        return wait(partial(self._request.session().locked, self._request.options))
+
+    async def alocked(self) -> bool:
+        """The async form of `locked`."""
+        return await await_call(partial(self._request.session().locked, self._request.options))
+
+    def __call__(self, work: F) -> F:
+        """Decorates `work`, so that each call runs in a block of this lock, with unchanged arguments."""
+        if not callable(work):
+            raise ConfigError("a lock decorates a function: put it below `@classmethod` or `@property`")
+
+        def run(*args: object, **kwargs: object) -> object:
+            with Block(self._request.for_call(args, kwargs)):
+                return finished(work(*args, **kwargs))
+
+        async def arun(*args: object, **kwargs: object) -> object:
+            async with Block(self._request.for_call(args, kwargs)):
+                return await work(*args, **kwargs)
+
+        wrapper: Any = wraps(work)(arun if inspect.iscoroutinefunction(work) else run)
+        # Celery checks a task's arguments against it.
+        wrapper.__signature__ = inspect.signature(work)
+        return cast(F, wrapper)
 
     def __enter__(self) -> Lease:
-        return self._push(self._request.enter())
+        statement, opener, block = statement_of(self), _opener(), Block(self._request)
+        lease = block.enter(statement)
+        self._blocks[block] = opener
+        return lease
 
+    @exit_method
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._pop().__exit__(kind, error, traceback)
+        self._pop(_opener()).leave(error)
 
     async def __aenter__(self) -> Lease:
-        return self._push(await self._request.aenter())
+        statement, opener, block = statement_of(self), _opener(), Block(self._request)
+        lease = await block.aenter(statement)
+        self._blocks[block] = opener
+        return lease
 
-    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        await self._pop().__aexit__(kind, error, traceback)
+    @exit_method
+    def __aexit__(
+        self, kind: object, error: BaseException | None, traceback: object
+    ) -> Coroutine[Any, Any, None]:
+        return self._pop(_opener()).aleave(error)
 
-    def _push(self, block: Block) -> Lease:
-        self._blocks[block] = _opener()
-        return block.lease
+    def _detaching(self, duration: Duration) -> Callable[[_native.Bell], _native.Call[_native.Detachable]]:
+        request = self._request
+        return partial(
+            request.session().acquire_detached, request.options, duration, enclosing_leases(request.name)
+        )
 
-    def _pop(self) -> Block:
-        # A framework may resume a generator in another thread and context.
-        blocks, opener = self._blocks.copy(), _opener()
+    def _pop(self, opener: object) -> Block:
+        # A framework may resume a generator in another thread and context, so the opener comes first.
+        own = None
+        for block, its_opener in self._blocks.copy().items():
+            if block.statement and not block.statement():
+                self._blocks.pop(block, None)
+                block.abandon()
+            elif its_opener is opener:
+                own = block
+        own = own or self._entered_elsewhere(opener)
+        del self._blocks[own]
+        if self._unmatched and self._unmatched >= len(left := self._without_statement()):
+            self._unmatched = 0
+            for block in left:
+                self._blocks.pop(block, None)
+                block.abandon()
+        return own
+
+    def _without_statement(self) -> list[Block]:
+        return [block for block in self._blocks.copy() if not block.statement]
+
+    def _entered_elsewhere(self, opener: object) -> Block:
+        around = [block for block in enclosing_blocks(self._request.name) if block in self._blocks]
+        if around and not _is_pool(opener):
+            return around[-1]
+        blocks = self._without_statement()
         if not blocks:
             raise ConfigError("this lock has no open block to leave: use it in a `with` statement")
-        own = [block for block in blocks if blocks[block] is opener]
-        own = own or [block for block in enclosing_blocks(self._request.name) if block in blocks]
-        block = own[-1] if own else next(iter(blocks))
-        del self._blocks[block]
-        return block
-
-
-class Leader(NamedTuple):
-    """The holder of an election's name."""
-
-    label: str
-    token: int
-
-
-class Election:
-    """Leader election. A term is one lease."""
-
-    def __init__(self, request: Request) -> None:
-        self._request = request
-
-    def run(self, work: Callable[[Lease], T]) -> T:
-        """Calls `work` as the leader, and again in a later term after a loss. Resigns when it returns."""
-        while True:
-            block = self._request.enter()
-            try:
-                with block:
-                    return finished(work(block.lease))
-            except Lost:
-                if not block.was_lost:
-                    raise
-
-    async def arun(self, work: Callable[[Lease], Awaitable[T]]) -> T:
-        """The async form of `run`. A loss cancels `work`."""
-        while True:
-            block = await self._request.aenter()
-            try:
-                async with block:
-                    return await work(block.lease)
-            except Lost:
-                if not block.was_lost:
-                    raise
-
-    def leader(self) -> Leader | None:
-        """The current leader; None between terms."""
-        found = wait(partial(self._request.client().leader, self._request.options))
-        return found and Leader(*found)
-
-    async def aleader(self) -> Leader | None:
-        """The async form of `leader`."""
-        found = await await_call(partial(self._request.client().leader, self._request.options))
-        return found and Leader(*found)
+        if len(blocks) > self._unmatched + 1:
+            self._unmatched += 1
+            raise ConfigError(
+                "this exit could belong to several holders of the lock, so their leases stay held until all "
+                "have left: use `lease = lock.acquire()` and `lease.release()` across threads and tasks"
+            )
+        return blocks[0]

@@ -9,12 +9,13 @@ from datetime import datetime, timezone
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, TypeVar, overload
 
 from . import _native
-from ._block import Block
+from ._block import Block, finished
 from ._errors import ConfigError, Done
 from ._lease import Lease
-from ._lock import Request, finished
+from ._request import Request
 
 P = ParamSpec("P")
+S = TypeVar("S")
 T = TypeVar("T")
 
 
@@ -45,6 +46,14 @@ class OncePer(Protocol):
     ) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
     @overload
     def __call__(self, work: Callable[Concatenate[Lease, Period, P], T], /) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(
+        self, work: Callable[Concatenate[S, Lease, Period, P], Coroutine[Any, Any, T]], /
+    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(
+        self, work: Callable[Concatenate[S, Lease, Period, P], T], /
+    ) -> Callable[Concatenate[S, P], T | Skipped]: ...
 
 
 class OnceFor(Protocol):
@@ -54,8 +63,19 @@ class OnceFor(Protocol):
     def __call__(
         self, work: Callable[Concatenate[Lease, P], Coroutine[Any, Any, T]], /
     ) -> Callable[P, Coroutine[Any, Any, T | Skipped]]: ...
+    # Only a function that takes two leases also matches the overloads for methods.
     @overload
-    def __call__(self, work: Callable[Concatenate[Lease, P], T], /) -> Callable[P, T | Skipped]: ...
+    def __call__(  # type: ignore[overload-overlap]
+        self, work: Callable[Concatenate[Lease, P], T], /
+    ) -> Callable[P, T | Skipped]: ...
+    @overload
+    def __call__(
+        self, work: Callable[Concatenate[S, Lease, P], Coroutine[Any, Any, T]], /
+    ) -> Callable[Concatenate[S, P], Coroutine[Any, Any, T | Skipped]]: ...
+    @overload
+    def __call__(
+        self, work: Callable[Concatenate[S, Lease, P], T], /
+    ) -> Callable[Concatenate[S, P], T | Skipped]: ...
 
 
 def _leading_arguments(block: Block) -> tuple[object, ...]:
@@ -65,29 +85,42 @@ def _leading_arguments(block: Block) -> tuple[object, ...]:
     return block.lease, Period(period[0], start, end)
 
 
+def _signature(work: Callable[..., Any], leading: int) -> tuple[int, inspect.Signature]:
+    """The position of the lease among the arguments of `work`, and the signature that its callers see."""
+    try:
+        parameters = list(inspect.signature(work).parameters.values())
+        first, second, *_ = [parameter.name.strip("_") for parameter in parameters] + ["", ""]
+        # A Celery task with `bind=True` need not call its first parameter `self`.
+        position = int(first in ("self", "cls") or (second == "lease" and "lease" not in first))
+        rest = inspect.signature(functools.partial(work, *[None] * (position + leading)))
+        return position, rest.replace(parameters=[*parameters[:position], *rest.parameters.values()])
+    except (TypeError, ValueError):
+        raise ConfigError(
+            "a job is a function that takes the lease first, or after `self`, and then a period if it has one"
+        ) from None
+
+
 def decorate(
     request: Request, job: Callable[..., _native.Job], leading: int, work: Callable[..., Any]
 ) -> Any:
-    """Wraps `work`, whose first `leading` arguments the wrapper supplies."""
+    """Wraps `work`, and supplies its first `leading` arguments after a method's `self`."""
+    position, signature = _signature(work, leading)
 
     def run(*args: object, **kwargs: object) -> object:
+        block = Block(request.for_call(args, kwargs), job(*args, **kwargs))
         # No other `Done` gets here, because each job catches its own.
-        with suppress(Done), (block := request.enter(job(*args, **kwargs))):
-            return finished(work(*_leading_arguments(block), *args, **kwargs))
+        with suppress(Done), block:
+            return finished(work(*args[:position], *_leading_arguments(block), *args[position:], **kwargs))
         return SKIPPED
 
     async def arun(*args: object, **kwargs: object) -> object:
+        block = Block(request.for_call(args, kwargs), job(*args, **kwargs))
         with suppress(Done):
-            async with (block := await request.aenter(job(*args, **kwargs))):
-                return await work(*_leading_arguments(block), *args, **kwargs)
+            async with block:
+                return await work(*args[:position], *_leading_arguments(block), *args[position:], **kwargs)
         return SKIPPED
 
     wrapper: Any = functools.wraps(work)(arun if inspect.iscoroutinefunction(work) else run)
-    try:
-        # Celery and FastAPI read the signature.
-        wrapper.__signature__ = inspect.signature(functools.partial(work, *[None] * leading))
-    except (TypeError, ValueError):
-        raise ConfigError(
-            "a job is a function that takes the lease first, and then a period if it has one"
-        ) from None
+    # Celery and FastAPI read the signature.
+    wrapper.__signature__ = signature
     return wrapper

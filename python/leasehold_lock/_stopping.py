@@ -5,6 +5,8 @@ import os
 import signal
 import sys
 
+from . import _native
+
 # In seconds. With the library's last second, it is well within the 30 s that Kubernetes allows a pod to stop.
 _STOP_TIMEOUT = 4.0
 
@@ -14,7 +16,7 @@ _may_be_stopping = False
 def note(error: BaseException | None) -> None:
     """Remembers a sign of a stop: the program may catch the error, and asyncio removes its handlers."""
     global _may_be_stopping
-    # Python does not tell whether a handler has run, so a program that has one counts as stopping.
+    # A handler may have run before an acquire began to watch it, so a program with one counts as stopping.
     # Under asyncio, Ctrl-C arrives as a cancellation.
     _may_be_stopping = (
         _may_be_stopping
@@ -26,5 +28,6 @@ def note(error: BaseException | None) -> None:
 def flush_timeout() -> float | None:
     """How long closing and exiting wait for pending writes; None leaves that to the library."""
     note(sys.exc_info()[1] or getattr(sys, "last_value", None))
+    is_stopping = _may_be_stopping or _native.was_signalled()
     # A long wait inside `leasehold run` would cost that run its lease, although its work has finished.
-    return _STOP_TIMEOUT if _may_be_stopping or "LEASEHOLD_HELD" in os.environ else None
+    return _STOP_TIMEOUT if is_stopping or "LEASEHOLD_HELD" in os.environ else None

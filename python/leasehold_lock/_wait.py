@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import select
+import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 from . import _native, _stopping
+from ._errors import ConfigError
 
 T = TypeVar("T")
 
@@ -20,6 +25,8 @@ _IDLE_BELLS_MAX = 16
 _logger = logging.getLogger("leasehold_lock")
 _idle_bells: list[_native.Bell] = []
 _awaited: set[int] = set()
+# A child has none of the threads that were waiting.
+os.register_at_fork(after_in_child=_awaited.clear)
 
 
 def forward_warnings() -> None:
@@ -37,12 +44,20 @@ def _borrow_bell() -> _native.Bell:
     return bell
 
 
+def _sleeper(descriptor: int) -> Callable[[], object]:
+    """A function that returns when `descriptor` is readable, or warnings are due."""
+    # Looked up each time, because gevent may patch it after the import, and eventlet removes it.
+    if not hasattr(select, "poll"):
+        return partial(select.select, [descriptor], [], [], _LOG_INTERVAL)
+    poller = select.poll()
+    poller.register(descriptor, select.POLLIN)
+    return partial(poller.poll, _LOG_INTERVAL * 1000)
+
+
 def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
     """Blocks this thread or greenlet until the call ends. An exception, such as Ctrl-C, cancels it."""
     bell = _borrow_bell()
-    # Looked up each time, because gevent may patch it after the import.
-    poller = select.poll()
-    poller.register(bell.fileno(), select.POLLIN)
+    sleep = _sleeper(bell.fileno())
     call = start(bell)
     try:
         _awaited.add(call.id)
@@ -50,7 +65,7 @@ def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
         if len(_awaited) == 1:
             call.spin()
         while True:
-            poller.poll(_LOG_INTERVAL * 1000)
+            sleep()
             forward_warnings()
             if call.id in bell.take():
                 return call.result()
@@ -58,8 +73,11 @@ def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
         _stopping.note(error)
         raise
     finally:
-        call.cancel()
-        _awaited.discard(call.id)
+        try:
+            call.cancel()
+        finally:
+            # Also if a signal handler raises here, or no later call would spin.
+            _awaited.discard(call.id)
         if len(_idle_bells) < _IDLE_BELLS_MAX:
             _idle_bells.append(bell)
 
@@ -99,15 +117,17 @@ _loop_bells: weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, LoopBell] = we
 
 
 def loop_bell() -> LoopBell:
-    loop = asyncio.get_running_loop()
+    loop = asyncio._get_running_loop()
+    if loop is None:
+        raise ConfigError("the async forms need asyncio: under trio, call the synchronous ones in a thread")
     found = _loop_bells.get(loop)
     if found is None or found.bell.is_inherited():
         found = _loop_bells[loop] = LoopBell(loop)
     return found
 
 
-async def await_call(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
-    """Suspends this task until the call ends. Cancelling the task cancels the call."""
+async def await_call(start: Callable[[_native.Bell], _native.Call[T]], grace: float = 0) -> T:
+    """Suspends this task until the call ends. A cancellation gives the call `grace` more seconds."""
     bell = loop_bell()
     ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     call = start(bell.bell)
@@ -120,5 +140,11 @@ async def await_call(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
             bell.dispatch()
         await ended
         return call.result()
+    except asyncio.CancelledError:
+        until = time.monotonic() + grace
+        while call.id in bell.callbacks and time.monotonic() < until:
+            with suppress(asyncio.CancelledError):
+                await asyncio.sleep(0.001)
+        raise
     finally:
         bell.cancel(call)

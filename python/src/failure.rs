@@ -1,6 +1,7 @@
 //! Maps errors to the exceptions of `_errors.py`.
 
-use leasehold::{AcquireError, BackendError, Error, ErrorKind};
+use leasehold::{AcquireError, BackendError, Error, ErrorKind, HolderInfo, HolderView};
+use pyo3::prelude::*;
 
 pub(crate) type Fallible<T> = Result<T, Failure>;
 
@@ -8,17 +9,20 @@ macro_rules! exceptions {
     ($($variant:ident => $class:ident),+) => {
         mod raised {
             $(pyo3::import_exception!(leasehold_lock._errors, $class);)+
+            pyo3::import_exception!(leasehold_lock._errors, Held);
         }
 
         /// An exception that is not a Python object yet, so any thread can make and drop it.
         #[derive(Clone)]
         pub(crate) enum Failure {
+            Held(String, Option<Box<HolderView>>),
             $($variant(String)),+
         }
 
         impl From<Failure> for pyo3::PyErr {
             fn from(failure: Failure) -> Self {
                 match failure {
+                    Failure::Held(message, holder) => Python::attach(|py| held(py, message, holder.as_deref())),
                     $(Failure::$variant(message) => raised::$class::new_err(message)),+
                 }
             }
@@ -26,7 +30,25 @@ macro_rules! exceptions {
     };
 }
 
-exceptions!(Config => ConfigError, Done => Done, Held => Held, Lost => Lost, Nested => Nested, Other => Error, Unavailable => Unavailable);
+exceptions!(Closed => Closed, Config => ConfigError, Done => Done, Lost => Lost, Nested => Nested, Other => Error, Unavailable => Unavailable);
+
+/// The holder is a plain tuple, because no Python code may run inside this module.
+fn held(py: Python<'_>, message: String, holder: Option<&HolderView>) -> PyErr {
+    let holder = holder.map(|holder| {
+        let is_users =
+            |(key, _): &(&str, &str)| ![HolderInfo::READERS_KEY, HolderInfo::DETACHED_KEY].contains(key);
+        let meta: Vec<_> = holder.info.meta().filter(is_users).collect();
+        (holder.info.label(), holder.token.get(), meta, holder.remaining.map(|left| left.as_secs_f64()))
+    });
+    let error = py.get_type::<raised::Held>().call1((message,));
+    error
+        .and_then(|error| error.setattr("_holder", holder).map(|()| PyErr::from_value(error)))
+        .unwrap_or_else(|error| error)
+}
+
+pub(crate) fn closed() -> Failure {
+    Failure::Closed("the client was closed during this call: call again to reconnect".into())
+}
 
 impl Failure {
     pub(crate) fn of_kind(kind: ErrorKind, message: String) -> Self {
@@ -35,6 +57,7 @@ impl Failure {
             ErrorKind::ConfigInvalid | ErrorKind::Unsupported | ErrorKind::PermissionDenied => {
                 Failure::Config(message)
             }
+            ErrorKind::Closed => Failure::Closed(message),
             _ => Failure::Other(message),
         }
     }
@@ -47,7 +70,8 @@ impl From<Error> for Failure {
             Error::Held { name, seen, .. } if seen.is_nested() => Failure::Nested(format!(
                 "{name:?} is held by an enclosing block, so this lock would wait for ever: pass that block's lease on"
             )),
-            Error::Held { .. } => Failure::Held(message),
+            Error::Held { seen, .. } => Failure::Held(message, seen.holder.map(Box::new)),
+            Error::Acquire(AcquireError::Closed) => closed(),
             Error::Lost(_) => Failure::Lost(message),
             Error::Other(cause) if cause.is::<leasehold::Stale>() => Failure::Lost(message),
             Error::Backend(error) => error.into(),

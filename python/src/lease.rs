@@ -1,19 +1,28 @@
 //! A held lease.
 
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::{Either, select};
 use futures_util::{FutureExt, TryFutureExt};
-use leasehold::{BackendContext, Fenced, LeaseClient, LeaseState, OncePer};
+use leasehold::{
+    BackendContext, CancellationToken, Fenced, FencedStore, LeaseClient, LeaseName, LeaseState, OncePer,
+    WriteKind,
+};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use tokio::sync::watch;
 
 use crate::call::{Bell, Call};
-use crate::client::fenced_values;
 use crate::failure::{Failure, Fallible, failure};
 use crate::options::{self, Options};
 use crate::process::{Own, locked};
+use crate::signals::Signals;
+
+/// How long a job's call still waits for its record after SIGINT or SIGTERM, as the exit does.
+const STOP_TIMEOUT: Duration = Duration::from_secs(4);
+const SIGNAL_POLL: Duration = Duration::from_millis(250);
 
 /// Empty once the lease is released, so that a leftover Python object keeps no connection open.
 pub(crate) type Slot = Arc<Mutex<Option<Granted>>>;
@@ -33,10 +42,107 @@ pub(crate) struct Lease {
     held: Own<Held>,
 }
 
+#[derive(Clone)]
 struct Held {
     slot: Slot,
     states: watch::Receiver<LeaseState>,
+    /// A loss that the states do not show, because only the release or [`Held::check`] finds it.
+    outcome: watch::Sender<Outcome>,
+    /// Of a leader: its client's `close()` ends the term at once.
+    closing: Option<CancellationToken>,
+    signals: Signals,
     context: BackendContext,
+}
+
+enum Outcome {
+    Open,
+    Released,
+    Lost(String),
+}
+
+/// The first outcome is final (I6).
+fn settle(outcome: &watch::Sender<Outcome>, new: Outcome) {
+    outcome.send_if_modified(|outcome| matches!(outcome, Outcome::Open).then(|| *outcome = new).is_some());
+}
+
+/// A release under way. However it ends, nobody waits for a loss any longer.
+struct Releasing(watch::Sender<Outcome>);
+
+impl Drop for Releasing {
+    fn drop(&mut self) {
+        settle(&self.0, Outcome::Released);
+    }
+}
+
+impl Held {
+    fn refuse_lost(&self) -> Fallible<()> {
+        match &*self.outcome.borrow() {
+            Outcome::Lost(message) => Err(Failure::Lost(message.clone())),
+            _ => Ok(()),
+        }
+    }
+
+    /// How long the work may go on without a renewal. As under `Lease::run`, it has to stop at the stop margin.
+    fn check(&self) -> Fallible<Duration> {
+        self.refuse_lost()?;
+        let slot = locked(&self.slot);
+        let lease = &slot.as_ref().ok_or_else(released)?.lease;
+        let message = match lease.ensure(lease.stop_margin()) {
+            Err(over) => over.to_string(),
+            Ok(()) if self.closing.as_ref().is_some_and(CancellationToken::is_cancelled) => {
+                format!(
+                    "the term of {:?} has ended, because its client was closed: stop the work",
+                    lease.name()
+                )
+            }
+            Ok(()) => return Ok(lease.remaining().saturating_sub(lease.stop_margin())),
+        };
+        lease.mark_cut_off();
+        settle(&self.outcome, Outcome::Lost(message.clone()));
+        Err(Failure::Lost(message))
+    }
+
+    /// Completes when the work has to stop, or the release has ended.
+    async fn is_lost(&self) -> bool {
+        let (mut states, mut outcome) = (self.states.clone(), self.outcome.subscribe());
+        let closing = self.closing.clone().unwrap_or_default();
+        while let Ok(left) = self.check() {
+            let is_over = pin!(async { states.wait_for(LeaseState::is_over).await.is_ok() });
+            self.context.timeout(left, select(is_over, pin!(closing.cancelled()))).await;
+        }
+        if states.borrow().is_loss() {
+            return true;
+        }
+        outcome
+            .wait_for(|it| !matches!(it, Outcome::Open))
+            .await
+            .is_ok_and(|it| matches!(*it, Outcome::Lost(_)))
+    }
+
+    /// Completes if the program was told to stop, and the store still lacks the job's record a little later.
+    async fn gives_up_record(&self, client: &LeaseClient, name: &LeaseName) -> Failure {
+        while !self.signals.has_any() {
+            self.context.sleep(SIGNAL_POLL).await;
+        }
+        loop {
+            self.context.sleep(STOP_TIMEOUT).await;
+            let mut writes = client.pending_writes().into_iter();
+            if let Some(write) = writes.find(|it| it.kind == WriteKind::Record && it.name == *name) {
+                return Failure::Unavailable(format!(
+                    "a signal ended the wait for {write}. The job has finished, but can run again unless that record arrives before the exit"
+                ));
+            }
+        }
+    }
+}
+
+pub(crate) fn slots(leases: &[PyRef<'_, Lease>]) -> Vec<Slot> {
+    leases.iter().filter_map(|lease| Some(Arc::clone(&lease.held.get().ok()?.slot))).collect()
+}
+
+pub(crate) fn fenced_values(client: &LeaseClient) -> Fallible<&dyn FencedStore> {
+    let missing = || Failure::Config("this store keeps no fenced values: use another store".into());
+    client.backend().facets().fenced.ok_or_else(missing)
 }
 
 /// Polls `future` in the scope of `leases`, where the library's rules for nested locks apply.
@@ -52,18 +158,21 @@ pub(crate) fn under<F: Future + Unpin>(leases: Vec<Slot>, mut future: F) -> impl
 }
 
 fn released() -> Failure {
-    Failure::Lost("the lease was released at the end of its block: lock again".into())
+    Failure::Lost("the lease was released: lock again".into())
 }
 
 impl Lease {
-    pub(crate) fn new(granted: Granted, options: &Options, context: BackendContext) -> Self {
+    pub(crate) fn new(
+        granted: Granted,
+        options: &Options,
+        context: BackendContext,
+        closing: Option<CancellationToken>,
+        signals: Signals,
+    ) -> Self {
         let (token, states) = (granted.lease.token().get(), granted.lease.states());
-        let held = Held { slot: Arc::new(Mutex::new(Some(granted))), states, context };
+        let (slot, outcome) = (Arc::new(Mutex::new(Some(granted))), watch::Sender::new(Outcome::Open));
+        let held = Held { slot, states, outcome, closing, signals, context };
         Lease { token, is_exclusive: options.is_exclusive(), held: Own::new(held) }
-    }
-
-    pub(crate) fn slot(&self) -> Option<Slot> {
-        self.held.get().ok().map(|held| Arc::clone(&held.slot))
     }
 
     fn with<T>(&self, read: impl FnOnce(&Granted) -> T) -> Fallible<T> {
@@ -78,11 +187,11 @@ impl Lease {
     }
 
     fn check(&self) -> Fallible<()> {
-        self.with(|it| it.lease.check())?.map_err(failure)
+        self.held.get()?.check().map(drop)
     }
 
     fn remaining(&self) -> f64 {
-        self.with(|it| it.lease.remaining()).unwrap_or_default().as_secs_f64()
+        self.held.get().and_then(Held::check).unwrap_or_default().as_secs_f64()
     }
 
     fn report_progress(&self) {
@@ -103,10 +212,9 @@ impl Lease {
     fn ended(&self, timeout: Option<&Bound<'_, PyAny>>, bell: &Bell) -> Fallible<Call> {
         let limit = timeout.map_or(Ok(Duration::MAX), |timeout| options::duration(timeout, "timeout"))?;
         let held = self.held.get()?;
-        let (mut states, context) = (held.states.clone(), held.context.clone());
+        let own = held.clone();
         Call::start(&held.context, bell, async move {
-            let is_lost = async { states.wait_for(LeaseState::is_over).await.is_ok_and(|it| it.is_loss()) };
-            Ok(context.timeout(limit, is_lost).await == Some(true))
+            Ok(own.context.timeout(limit, own.is_lost()).await == Some(true))
         })
     }
 
@@ -138,16 +246,43 @@ impl Lease {
     /// Releases the lease, and fails if it did not last. If the work `has_succeeded`, it first records a job's period.
     fn complete(&self, has_succeeded: bool, bell: &Bell) -> Fallible<Call> {
         let held = self.held.get()?;
-        let Granted { lease, job, .. } = locked(&held.slot).take().ok_or_else(released)?;
+        let Granted { lease, job, client } = locked(&held.slot).take().ok_or_else(released)?;
+        let (releasing, lasted) = (Releasing(held.outcome.clone()), held.refuse_lost());
         // Both continue as pending writes if the call is cancelled.
-        match job.filter(|_| has_succeeded) {
-            Some(job) => Call::start(&held.context, bell, job.complete(lease).map_err(failure)),
-            None => Call::start(&held.context, bell, lease.complete().map_err(failure)),
-        }
+        let completing = match job.filter(|_| has_succeeded) {
+            Some(job) => {
+                let (held, name) = (held.clone(), lease.name().clone());
+                let recording = job.complete(lease).map_err(failure);
+                Either::Left(Box::pin(async move {
+                    let stopped = pin!(held.gives_up_record(&client, &name).map(Err));
+                    select(pin!(recording), stopped).await.factor_first().0
+                }))
+            }
+            None => Either::Right(lease.complete().map_err(failure)),
+        };
+        let settled = move |completed: Fallible<()>| {
+            if let Err(Failure::Lost(message)) = &completed {
+                settle(&releasing.0, Outcome::Lost(message.clone()));
+            }
+            drop(releasing);
+            lasted.and(completed)
+        };
+        Call::start(&held.context, bell, completing.map(settled))
     }
 
     /// Releases the lease in the background, if it is still held.
     fn abandon(&self) {
-        drop(self.slot().and_then(|slot| locked(&slot).take()));
+        let Ok(held) = self.held.get() else { return };
+        let granted = locked(&held.slot).take();
+        if granted.map(drop).is_some() {
+            settle(&held.outcome, Outcome::Released);
+        }
+    }
+
+    /// As `abandon`, for work that was interrupted. It can be the callback of a weak reference.
+    #[pyo3(signature = (_reference = None))]
+    fn interrupt(&self, _reference: Option<&Bound<'_, PyAny>>) {
+        self.mark_cut_off();
+        self.abandon();
     }
 }

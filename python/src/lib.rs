@@ -5,11 +5,14 @@
 
 mod call;
 mod client;
+mod detached;
 mod failure;
 mod lease;
 mod log;
 mod options;
 mod process;
+mod session;
+mod signals;
 
 /// `leasehold_lock._native`.
 #[pyo3::pymodule(gil_used = true)]
@@ -18,9 +21,12 @@ mod _native {
     use crate::{
         call::{Bell, Call},
         client::Client,
+        detached::Detachable,
         lease::Lease,
         log::take_warnings,
         options::{Job, Options},
+        session::Session,
+        signals::was_signalled,
     };
 
     #[pymodule_init]

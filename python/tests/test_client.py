@@ -99,3 +99,9 @@ def test_results_and_exceptions_pickle(memory, name):
     *results, skipped, error = pickle.loads(pickle.dumps([period, leader, lh.SKIPPED, caught.value]))
     assert results == [period, leader] and skipped is lh.SKIPPED
     assert type(error) is lh.Held and error.args == caught.value.args
+
+
+def test_threads_close_at_once(client, name):
+    assert is_free(client, name)
+    together(lambda _: client.close(), range(8))
+    assert is_free(client, name)

@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from support import LIMIT, SOON, TTL, force_release, is_free
+from support import LIMIT, SOON, TTL, force_release, is_free, spawn, until
 
 import leasehold_lock as lh
 
@@ -111,3 +111,39 @@ def test_run_refuses_work_that_would_start_after_the_term(memory, name):
         with pytest.raises(lh.ConfigError, match="without the lock"):
             memory.election(name).run(work)
     coroutine.close()
+
+
+def test_a_candidate_waits_for_a_store_that_is_down_at_the_start(connect, closed_port, name, caplog):
+    client = connect(f"redis://127.0.0.1:{closed_port}")
+    candidate = spawn(client.election(name).run, print)
+    until(lambda: "waiting for a connection" in caplog.text or candidate.done())
+    for limit in ("wait", "outage_limit"):
+        with pytest.raises(lh.Unavailable):
+            client.election(name, **{limit: SOON}).run(print)
+    assert not candidate.done()
+    client.close()
+    assert isinstance(candidate.exception(LIMIT), lh.Closed)
+
+
+def test_close_ends_the_campaigns_of_the_leader_and_of_a_standby(client, name):
+    terms = []
+
+    async def main():
+        election, leads = client.election(name, ttl=600), asyncio.Event()
+
+        async def lead(lease):
+            terms.append(lease)
+            leads.set()
+            await asyncio.Event().wait()
+
+        candidates = asyncio.gather(election.arun(lead), election.arun(lead), return_exceptions=True)
+        await leads.wait()
+        await asyncio.to_thread(client.close)
+        return await asyncio.wait_for(candidates, LIMIT)
+
+    assert [type(error) for error in asyncio.run(main())] == [lh.Closed, lh.Closed]
+    assert [lease.remaining for lease in terms] == [0]
+
+
+def test_a_leader_has_a_tenth_of_its_term_as_stop_margin(memory, name):
+    assert 800 < memory.election(name, ttl=2000, max_hold=1000).run(lambda lease: lease.remaining) <= 900

@@ -100,3 +100,48 @@ def test_celery_tasks_exclude_each_other(pool, redis_url, name, tmp_path, monkey
     """
     with service(args, tmp_path, redis_url, name) as worker:
         run(source, HERE, name, pool, worker.pid)
+
+
+def test_celery_binds_its_task_first():
+    source = """
+        import leasehold_lock as lh
+        from celery import Celery
+
+        app, client = Celery(), lh.Client("memory://bound")
+
+        @app.task(bind=True, name="job")
+        @client.once_for(lambda self, number: f"job/{number}", key=lambda self, number: "done")
+        def job(self, lease, number):
+            return self.name, lease.name, number
+
+        @app.task(bind=True, name="locked")
+        @client.lock(lambda self, number: f"order/{number}")
+        def locked(self, number):
+            return self.name, client.lock("order/7").locked()
+
+        app.conf.update(task_always_eager=True, broker_url="memory://")
+        assert [job.delay(7).get(), job.delay(number=7).get()] == [("job", "job/7", 7), lh.SKIPPED]
+        assert locked.delay(7).get() == ("locked", True)
+    """
+    run(source)
+
+
+def test_eventlet_threads_exclude_each_other(redis_url, name):
+    source = """
+        import eventlet
+        eventlet.monkey_patch()
+        import sys
+        import leasehold_lock as lh
+
+        lock, tokens = lh.Client(sys.argv[1]).lock(sys.argv[2]), []
+
+        def work(_):
+            with lock as lease:
+                tokens.append(lease.token)
+                eventlet.sleep(0.005)
+                tokens.append(lease.token)
+
+        list(eventlet.GreenPool().imap(work, range(20)))
+        assert len(set(tokens)) == 20 and tokens == sorted(tokens)
+    """
+    run(source, redis_url, name)

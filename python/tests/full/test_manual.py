@@ -10,6 +10,8 @@ PAGE = Path(__file__).resolve().parents[3] / "docs" / "python.md"
 USE = """
 from fastapi.testclient import TestClient
 
+refund(7)
+assert not client.lock("index").locked()
 assert report() is lh.SKIPPED
 assert election.leader() is None
 assert send_invoice.apply((7,)).get() is None

@@ -1,0 +1,64 @@
+"""Leader election."""
+
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import NamedTuple, TypeVar
+
+from ._block import Block, finished
+from ._errors import Lost
+from ._lease import Lease
+from ._request import Request
+from ._wait import await_call, wait
+
+T = TypeVar("T")
+
+
+class Leader(NamedTuple):
+    """The holder of an election's name."""
+
+    label: str
+    token: int
+
+
+class Election:
+    """Leader election. A term is one lease."""
+
+    def __init__(self, request: Request) -> None:
+        self._request = request
+
+    def run(self, work: Callable[[Lease], T]) -> T:
+        """Calls `work` as the leader, and again in a later term after a loss. Resigns when it returns.
+
+        Raises `Closed` once the client is closed.
+        """
+        session = self._request.session()
+        while True:
+            block = Block(self._request, session=session)
+            try:
+                with block:
+                    return finished(work(block.lease))
+            except Lost:
+                if not block.was_lost:
+                    raise
+
+    async def arun(self, work: Callable[[Lease], Awaitable[T]]) -> T:
+        """The async form of `run`. A loss cancels `work`."""
+        session = self._request.session()
+        while True:
+            block = Block(self._request, session=session)
+            try:
+                async with block:
+                    return await work(block.lease)
+            except Lost:
+                if not block.was_lost:
+                    raise
+
+    def leader(self) -> Leader | None:
+        """The current leader; None between terms."""
+        found = wait(partial(self._request.session().leader, self._request.options))
+        return found and Leader(*found)
+
+    async def aleader(self) -> Leader | None:
+        """The async form of `leader`."""
+        found = await await_call(partial(self._request.session().leader, self._request.options))
+        return found and Leader(*found)

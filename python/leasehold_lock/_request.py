@@ -1,0 +1,41 @@
+"""What a lock, an election or a job asks for."""
+
+from collections.abc import Callable, Mapping
+from typing import TypeAlias, cast
+
+from . import _native
+from ._errors import ConfigError
+
+Name: TypeAlias = str | Callable[..., str]
+
+
+class Request:
+    """A name and its options, which can be acquired any number of times."""
+
+    def __init__(
+        self,
+        session: Callable[[], _native.Session],
+        name: Name,
+        keywords: Mapping[str, object],
+        is_election: bool = False,
+    ):
+        self.session = session
+        self._name_of = None
+        if callable(name) and not is_election:
+            # The placeholder lets wrong keywords fail before the first call.
+            self._name_of, name = name, "-"
+        self._options = _native.Options(name, keywords, is_election)
+        self._keywords = keywords
+        self.name = cast(str, name)
+
+    @property
+    def options(self) -> _native.Options:
+        if self._name_of:
+            raise ConfigError("only a decorator's name can be a function: pass a str")
+        return self._options
+
+    def for_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> "Request":
+        """The request of one call of a decorated function."""
+        return (
+            Request(self.session, self._name_of(*args, **kwargs), self._keywords) if self._name_of else self
+        )

@@ -1,0 +1,52 @@
+"""Tells when a `with` statement has ended, even if a signal kept its `__exit__` from running.
+
+A handler can raise at the first instruction of any Python function, so no `try` protects `__exit__`. But the
+statement looks that method up before it calls `__enter__`, and drops it when it ends. The callback of a weak
+reference to it can be native, and then no handler interrupts it.
+"""
+
+from __future__ import annotations
+
+import opcode
+import sys
+import threading
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import Any, TypeAlias, TypeVar, cast
+
+F = TypeVar("F", bound=Callable[..., Any])
+# Always weak, because a traceback keeps the variables of its frames.
+Statement: TypeAlias = "weakref.ref[Any]"
+
+# The instructions that look `__exit__` up, from Python 3.10 to 3.14. Other callers may drop it early.
+_NAMES = "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"
+_LOOKUPS = {opcode.opmap[name] for name in _NAMES if name in opcode.opmap}
+
+_beginning = threading.local()
+
+
+class _Exit:
+    def __init__(self, method: Callable[..., Any]) -> None:
+        self._method = method
+
+    def __get__(self, manager: object, owner: object = None) -> Callable[..., Any]:
+        if manager is None:
+            return self._method
+        # Unlike a bound method, a partial stays on the caller's stack until its call returns.
+        bound, frame = partial(self._method, manager), sys._getframe(1)
+        if frame.f_code.co_code[frame.f_lasti] in _LOOKUPS:
+            _beginning.statement = weakref.ref(bound)
+        return bound
+
+
+def exit_method(method: F) -> F:
+    """Decorates `__exit__` or `__aexit__`, so that `statement_of` works."""
+    return cast(F, _Exit(method))
+
+
+def statement_of(manager: object) -> Statement | None:
+    """The `with` statement that is entering `manager`; None for a direct call of `__enter__`."""
+    statement: Statement | None = _beginning.__dict__.pop("statement", None)
+    bound = statement and statement()
+    return statement if bound and bound.args[0] is manager else None

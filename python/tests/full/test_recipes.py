@@ -1,0 +1,129 @@
+"""The manual's Celery, Django and SQL recipes, each in an empty project and with concurrent callers."""
+
+import re
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import httpx
+import psycopg
+import pytest
+from support import LIMIT, run, together, until
+from test_frameworks import service
+
+DOCS = Path(__file__).resolve().parents[3] / "docs"
+
+
+def blocks(page, heading, language="python"):
+    text = (DOCS / page).read_text()
+    return re.findall(rf"^```{language}\n(.*?)^```", text[text.index(heading) :], re.MULTILINE | re.DOTALL)
+
+
+# It stands for the mail server, and returns only when 50 invoices are being sent at once.
+MAIL = """
+import os, threading
+import leasehold_lock as lh
+from celery.signals import task_success
+
+client, everyone = lh.Client(os.environ["LEASEHOLD_STORE"]), threading.Barrier(50)
+
+def note(line):
+    with open("log", "a") as log:
+        log.write(f"{line}\\n")
+
+def print(_, number):
+    everyone.wait()
+    note(number)
+
+task_success.connect(lambda result, **_: result is lh.SKIPPED and note("skipped"), weak=False)
+"""
+
+
+def test_celery_sends_invoices_in_parallel_and_each_once(redis_url, name, tmp_path, monkeypatch):
+    monkeypatch.setenv("CELERY_BROKER_URL", redis_url.partition("?")[0])
+    monkeypatch.setenv("LEASEHOLD_STORE", redis_url)
+    (tmp_path / "billing.py").write_text(MAIL + blocks("python.md", "## Celery")[0])
+    (log := tmp_path / "log").touch()
+    args = [
+        "celery",
+        "--app=billing:tasks",
+        "worker",
+        "--pool=gevent",
+        "--concurrency=120",
+        f"--queues={name}",
+    ]
+    source = """
+        import sys
+        sys.path.insert(0, sys.argv[1])
+        from billing import send_invoice
+
+        for number in range(200):
+            send_invoice.apply_async((number // 2,), queue=sys.argv[2])
+    """
+    with service([*args, "--without-gossip", "--without-mingle"], tmp_path, redis_url, name):
+        run(source, tmp_path, name)
+        until(lambda: len(log.read_text().split()) >= 200, 2 * LIMIT)
+    assert sorted(log.read_text().split()) == sorted([*map(str, range(100)), *["skipped"] * 100])
+
+
+@pytest.mark.timeout(300)  # It starts Django ten times.
+def test_django_loses_no_update(postgres_url, name, tmp_path):
+    def python(*args):
+        return subprocess.run([sys.executable, *args], cwd=tmp_path, capture_output=True, text=True)
+
+    def must(*args):
+        done = python(*args)
+        assert done.returncode == 0, done.stderr
+
+    with psycopg.connect(postgres_url, autocommit=True) as db:
+        db.execute(f'CREATE DATABASE "{name}"')
+    must("-m", "django", "startproject", "site_", ".")
+    must("manage.py", "startapp", "shop")
+    for block in blocks("django.md", "# Django"):
+        (tmp_path / block.split()[1]).write_text(block)
+    server = urlsplit(postgres_url)
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": name, "ATOMIC_REQUESTS": True}
+    database |= {"HOST": server.hostname, "PORT": server.port, "USER": "postgres", "PASSWORD": "a b&c@/+%"}
+    with (tmp_path / "site_/settings.py").open("a") as settings:
+        settings.write(f"INSTALLED_APPS += ['shop']\nDATABASES = {{'default': {database}}}\n")
+    with (tmp_path / "site_/urls.py").open("a") as urls:
+        urls.write("from shop.views import credit\nurlpatterns += [path('<int:pk>', credit)]\n")
+    for command in ("makemigrations", "migrate", "test"):
+        must("manage.py", command)
+    must("manage.py", "shell", "-c", "from shop.models import Account; Account.objects.create(pk=1)")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        address = f"http://127.0.0.1:{listener.getsockname()[1]}/1"
+        args = ["gunicorn", "--workers=3", "--no-control-socket", f"--bind=fd://{listener.fileno()}"]
+        with (
+            service([*args, "site_.wsgi"], tmp_path, "", name, pass_fds=[listener.fileno()]),
+            httpx.Client(timeout=LIMIT, trust_env=False) as http,
+            ThreadPoolExecutor(6) as pool,
+        ):
+            balances = pool.map(lambda _: http.get(address).raise_for_status().json()["balance"], range(100))
+            assert sorted(balances) == list(range(1, 101))
+    stale = python("manage.py", "shell", "-c", "from shop.views import add_credit; add_credit(1, 7)")
+    assert "Lost: a later holder" in stale.stderr
+
+
+def test_plain_sql_rejects_a_former_holder(connect, postgres_url, name):
+    setup, transaction = blocks("fencing.md", "## Plain SQL", "sql")[:2]
+    client = connect(postgres_url)
+
+    def write(token):
+        with psycopg.connect(postgres_url, autocommit=True) as db:
+            lines = transaction.replace(":token", str(token)).splitlines()
+            return all(db.execute(line).rowcount != 0 for line in lines)
+
+    def hold(_):
+        with client.lock(name) as lease:
+            assert write(lease.token)
+            return lease.token
+
+    with psycopg.connect(postgres_url, autocommit=True) as db:
+        db.execute(f"CREATE TABLE account AS SELECT 7 AS id, 0 AS balance; {setup}")
+        assert not write(min(together(hold, range(10))))
+        assert db.execute("SELECT balance FROM account").fetchone() == (10,)
