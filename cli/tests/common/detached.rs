@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
-use leasehold_testkit::Proc;
+use leasehold_testkit::{Proc, eventually};
 
-use super::{Bench, field, finish, finish_started};
+use super::{Bench, SOON, field, finish, finish_started};
 
 const PAGE: &str = include_str!("../../../docs/pipelines.md");
 
@@ -22,8 +22,10 @@ pub fn works(bench: &Bench, url: &str) {
     assert_eq!(refused.code, 75, "{refused:?}");
     assert!(["alice", "a freeze", "until 2"].iter().all(|part| refused.stderr.contains(part)), "{refused:?}");
 
-    let waiter = start_acquire(bench, &["--store", url, "deploy", "--for", "1h", "--json"]);
-    bench.wait_for_waiters(url, "deploy", 1);
+    let events = std::fs::File::create(bench.path("events")).expect("own directory");
+    let waiting = ["--store", url, "acquire", "deploy", "--for", "1h", "--json"];
+    let waiter = Proc::spawn(bench.program().args(waiting).stderr(events)).expect("it starts");
+    eventually(SOON, "it waits", || bench.written("events").contains("detached_until").then_some(()));
     assert_eq!(ran(&["release", "deploy", "--token", token]).code, 0);
     let second = finish_started(waiter);
     let successor = field(&second.stdout, "token").unwrap_or_else(|| panic!("{second:?}"));

@@ -78,7 +78,7 @@ fn etcd() {
     let server = leasehold_testkit::etcd::EtcdServer::plain().expect("a server");
     server.must(["user", "add", "app", "--new-user-password", "pw"]);
     let script = include_str!("../../../dev/setups/etcd/role.sh");
-    for line in script.replace("PREFIX", "/jobs").replace("USER", "app").lines() {
+    for line in script.replace("PREFIX", "jobs").replace("USER", "app").lines() {
         server.must(line.split(' ').skip(1));
     }
     server.enable_auth();
