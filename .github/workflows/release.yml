@@ -1,5 +1,5 @@
 # This workflow has never run: the repository has no home yet. Only actionlint has checked it.
-# It drafts a release for a maintainer to publish. It pushes no crate and no image.
+# It drafts a release for a maintainer to publish. It pushes no crate, no Python package and no image.
 name: Release
 
 on:
@@ -28,6 +28,7 @@ jobs:
           name: dist
           path: |
             target/dist/*.tar.gz
+            target/dist/*.whl
             target/dist/SHA256SUMS
           if-no-files-found: error
 
@@ -40,7 +41,7 @@ jobs:
       - uses: actions/download-artifact@v4
         with:
           name: dist
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*.tar.gz SHA256SUMS
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes "See CHANGELOG.md." ./*.tar.gz ./*.whl SHA256SUMS
         env:
           GH_REPO: ${{ github.repository }}
           GH_TOKEN: ${{ github.token }}

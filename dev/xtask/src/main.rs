@@ -62,7 +62,8 @@ Usage: cargo xtask COMMAND
                       simulated runs of client, watchdog and locks: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
   api RELEASE         write the listing of a release's public API, by version or commit (docs/compat.md)
-  dist                build the static release archive in target/dist; `test dist` also tests it
+  dist                build the static release archive and the Python packages in target/dist; `test dist` also tests them
+  dist python         build only the Python wheel and sdist
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
   bench --peers       compare with other lock libraries (needs Go, a JDK and Maven)
   bench --primitives  measure semaphores and shared locks; with --peers, beside other libraries

@@ -64,7 +64,7 @@ pub(crate) const PARTS: &[Part] = &[
     per_package(part("doctests", Tier::Default, 15, doctests, "the Rust examples of the API and the manual")),
     part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
     per_package(part("python", Tier::Default, 30, python::default_tier, "the Python package: ruff, mypy, and pytest on real servers")),
-    per_package(part("python-full", Tier::Full, 45, python::full_tier, "the Python package under gunicorn, Celery and forks, and beside Rust and CLI holders")),
+    per_package(part("python-full", Tier::Full, 45, python::full_tier, "the Python package under gunicorn, Celery and Django, beside Rust and CLI holders, and forked on every store; needs micromamba")),
     per_package(part("long", Tier::Full, 60, long, "fault tests of each store, the suite over TLS, models, request counts; needs micromamba")),
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
     part("campaigns", Tier::Full, 35, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen; needs micromamba"),
@@ -128,6 +128,7 @@ impl Turn<'_> {
         let is_heavy = |job: &Job| {
             suites.iter().any(|suite| job.name.starts_with(suite))
                 || matches!(job.module(), "stock_servers" | "crowd" | "record_stores" | "dist")
+                || job.name == "cli/long/detached"
         };
         let (mut heavy, mut others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(is_heavy);
         // The models have no deadlines, and use the processor time that the heavy jobs leave.
@@ -326,7 +327,7 @@ fn released(turn: &Turn<'_>) -> Result<Done, String> {
     // Each test waits for most of its time.
     jobs.iter_mut()
         .for_each(|job| _ = job.command.env(releases::PROGRAMS, &programs).arg("--test-threads=4"));
-    turn.run(jobs, 1).map(Done::Tests)
+    both(turn.run(jobs, 1), python::released(turn))
 }
 
 /// The endurance group on each store and mode, with a server of its own.

@@ -1,11 +1,18 @@
 //! The Python package: its linters, tests, wheel and benchmark. Nothing is written into `python/`.
 
+mod packages;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use leasehold_testkit::etcd::EtcdServer;
+use leasehold_testkit::kubernetes::KubeServer;
+use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
+use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::zk::ZkServer;
 use leasehold_testkit::{Scratch, Tier};
 
 use crate::cargo::{Cargo, Counts, root, target_dir};
@@ -15,24 +22,15 @@ use crate::releases::{failed_at, read, write};
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::SHARED_FEATURES;
 use crate::{Outcome, needs};
+pub(crate) use packages::{distributions, wheel};
 
 pub(crate) const PACKAGE: &str = "leasehold-python";
+/// The first release with the package.
+const RELEASED: &str = "7a14bd0";
 /// An abi3 module builds without an interpreter. PyO3 would look for one, and be rebuilt whenever `PATH` changes.
 pub(crate) const NO_INTERPRETER: &str = "PYO3_NO_PYTHON";
 /// Allows for a cold, optimised build on two slow cores.
 const BENCH_BUILD_LIMIT: Duration = Duration::from_secs(60 * 60);
-
-/// What each installation must run. Its argument is the store.
-const FIRST_PROGRAM: &str = r#"
-import pathlib, sys
-import leasehold_lock as lh
-
-with lh.Client(sys.argv[1]).lock("job", ttl=3, wait=5) as lease:
-    print(lease.token)
-
-assert isinstance(lease.token, int) and lease.token > 0
-assert pathlib.Path(lh.__file__).with_name("py.typed").is_file(), "py.typed is missing"
-"#;
 
 /// The part `python`.
 pub(crate) fn default_tier(turn: &Turn<'_>) -> Result<Done, String> {
@@ -49,87 +47,114 @@ pub(crate) fn default_tier(turn: &Turn<'_>) -> Result<Done, String> {
         lint("ruff-format", "ruff", &["format", "--check"]),
         lint("mypy", "mypy", &[]),
     ]);
-    both(linted, pytest(turn, &venv, Tier::Default))
+    let tests = ["python/tests", "--ignore=python/tests/full", "--ignore=python/tests/stores"];
+    let pytest = Pytest::prepare(turn, Tier::Default);
+    both(linted, pytest.and_then(|pytest| pytest.with_servers("pytest-default", root(), &tests)))
 }
 
 /// The part `python-full`.
 pub(crate) fn full_tier(turn: &Turn<'_>) -> Result<Done, String> {
-    pytest(turn, &Steps::of(turn).tools(Tier::Full)?, Tier::Full).map(Done::Tests)
+    let pytest = Pytest::prepare(turn, Tier::Full)?;
+    both(pytest.with_servers("pytest-full", root(), &["python/tests/full"]), pytest.on_other_stores())
 }
 
-fn pytest(turn: &Turn<'_>, venv: &Venv, tier: Tier) -> Result<Counts, String> {
-    let built = target_dir().join("debug");
-    // With one of the CLI's tests, so that features resolve as for the workspace's tests and their build is reused.
-    let mut cargo = Cargo::new("build").args(SHARED_FEATURES).args(["-p", PACKAGE]);
-    cargo = cargo.args(["--lib", "--bin", "leasehold", "--test", "cli_it"]).env(NO_INTERPRETER, "1");
-    let mut command = venv.command("sh");
-    // pytest exits with 5 if it selects no test. As in the other parts, the counts decide whether that is a failure.
-    command.args(["-c", r#"pytest "$@"; code=$?; [ $code = 5 ] || exit $code"#, "sh"]);
-    if tier == Tier::Default {
-        command.args(["python/tests", "--ignore", "python/tests/full"]);
-    } else {
-        cargo = cargo.args(["-p", "leasehold", "--example", "hold"]);
-        command.arg("python/tests/full").env("LEASEHOLD_TEST_RUST_HOLDER", built.join("examples/hold"));
-    }
-    cargo.run(turn.mark, turn.until)?;
-
-    let redis = RedisServer::plain().map_err(|e| e.to_string())?;
-    let postgres = PostgresServer::plain().map_err(|e| e.to_string())?;
-    let scratch = Scratch::new();
-    command
-        // One line for each test that failed or was skipped, for `pass_through`.
-        .args(["-rfEs", "--no-fold-skipped", "--color=no", "--basetemp"])
-        .arg(scratch.join("tests"))
-        .args(turn.filter.into_iter().flat_map(|filter| ["-k", filter]))
-        .current_dir(root())
-        .env("PYTHONPATH", stage(&target_dir(), "debug")?)
-        .env("LEASEHOLD_TEST_REDIS_URL", redis.url())
-        .env("LEASEHOLD_TEST_POSTGRES_URL", format!("postgres://postgres@{}/postgres", postgres.addr()))
-        .env("LEASEHOLD_TEST_CLI", built.join("leasehold"));
-    Steps::of(turn).run_all(vec![job(&format!("pytest-{}", tier.name()), command)])
+/// Runs the tests and the manual of [`RELEASED`] against the working tree's package.
+pub(crate) fn released(turn: &Turn<'_>) -> Result<Counts, String> {
+    needs::python(Tier::Full)?;
+    let (scratch, mut export) = (Scratch::new(), Command::new("sh"));
+    // Without the released package, which the tests would import instead.
+    let script = r#"git archive "$0" python/tests python/pyproject.toml docs/python.md | tar -xC "$1""#;
+    export.args(["-c", script, RELEASED]).arg(scratch.path()).current_dir(root());
+    Steps::of(turn).run("export", export)?;
+    Pytest::prepare(turn, Tier::Full)?.with_servers("pytest-released", scratch.path(), &["python/tests"])
 }
 
-/// The part `wheel`: each way to install the package, in a fresh environment.
-pub(crate) fn wheel(turn: &Turn<'_>) -> Result<Done, String> {
-    let (steps, scratch) = (Steps::of(turn), Scratch::new());
-    let builds = builds();
-    let try_out = |name: &str, install: &dyn Fn(&Venv) -> Command| -> Outcome {
-        let venv = steps.create(scratch.join(name))?;
-        steps.run(&format!("install-{name}"), install(&venv))?;
-        let mut python = venv.alone("python");
-        let store = format!("sqlite://{}", scratch.join(format!("{name}.db")).display());
-        python.args(["-I", "-c", FIRST_PROGRAM]).arg(store).current_dir(scratch.path());
-        steps.run(&format!("run-{name}"), python)
-    };
-    let from_source = |venv: &Venv, what: &str| {
-        let mut pip = venv.command("pip");
-        pip.args(["install", what]).current_dir(root()).env("CARGO_TARGET_DIR", &builds);
-        pip
-    };
-    try_out("path", &|venv: &Venv| from_source(venv, "./python"))?;
-    try_out("git", &|venv: &Venv| {
-        let mut pip = from_source(venv, &format!("git+file://{}#subdirectory=python", root().display()));
-        // Quicker, and cargo cannot take the clone's build for that of the working tree.
-        pip.env("MATURIN_PEP517_ARGS", "--profile dev");
-        pip
-    })?;
+/// The working tree's package, built and ready for its tests.
+struct Pytest<'a> {
+    turn: &'a Turn<'a>,
+    venv: Venv,
+    staged: PathBuf,
+}
 
-    let wheels = scratch.join("wheels");
-    let mut maturin = steps.tools(Tier::Full)?.command("maturin");
-    maturin.args(["build", "--out"]).arg(&wheels).current_dir(source()).env("CARGO_TARGET_DIR", &builds);
-    steps.run("maturin", maturin)?;
-    let built = files_in(&wheels)?;
-    let [wheel] = &built[..] else { return Err(format!("expected one wheel, got {built:?}")) };
-    let name = wheel.file_name().unwrap_or_default().to_string_lossy();
-    if !name.contains("-cp310-abi3-") {
-        return Err(format!("expected the tag cp310-abi3, got {name}"));
+impl<'a> Pytest<'a> {
+    fn prepare(turn: &'a Turn<'a>, tier: Tier) -> Result<Self, String> {
+        let venv = Steps::of(turn).tools(tier)?;
+        // With one of the CLI's tests, so that features resolve as for the workspace's tests and their build is reused.
+        let mut cargo = Cargo::new("build").args(SHARED_FEATURES).args(["-p", PACKAGE]);
+        cargo = cargo.args(["--lib", "--bin", "leasehold", "--test", "cli_it"]).env(NO_INTERPRETER, "1");
+        if tier > Tier::Default {
+            cargo = cargo.args(["-p", "leasehold", "--example", "hold"]);
+        }
+        cargo.run(turn.mark, turn.until)?;
+        Ok(Pytest { turn, venv, staged: stage(&target_dir(), "debug")? })
     }
-    try_out("wheel", &|venv: &Venv| {
-        let mut pip = venv.alone("pip");
-        pip.args(["install", "--no-index"]).arg(wheel);
-        pip
-    })?;
-    Ok(Done::Note(format!("from a path, from git, and {name}")))
+
+    fn with_servers(&self, name: &str, tree: &Path, tests: &[&str]) -> Result<Counts, String> {
+        let redis = RedisServer::plain().map_err(|e| e.to_string())?;
+        let postgres = PostgresServer::plain().map_err(|e| e.to_string())?;
+        let urls = [
+            ("LEASEHOLD_TEST_REDIS_URL", redis.url()),
+            ("LEASEHOLD_TEST_POSTGRES_URL", format!("postgres://postgres@{}/postgres", postgres.addr())),
+        ];
+        self.run(name, tree, tests, &urls)
+    }
+
+    /// One server at a time, because some of them are heavy.
+    fn on_other_stores(&self) -> Result<Counts, String> {
+        let results = [
+            self.on_store("mysql", MysqlServer::start(&[]), |it| format!("mysql://root@{}/app", it.addr())),
+            self.on_store("zk", ZkServer::plain(), |it| format!("zk://{}", it.addr())),
+            self.on_store("etcd", EtcdServer::plain(), |it| format!("etcd://{}", it.addr())),
+            self.on_store("s3", MinioServer::start(), |it| {
+                format!("s3://{KEY_ID}:{SECRET}@{BUCKET}/app?endpoint={}", it.endpoint())
+            }),
+            self.on_store("kubernetes", KubeServer::start(&[]), |it| {
+                it.kubectl(&["create", "namespace", "jobs"]);
+                format!("k8s://jobs?kubeconfig={}", it.admin().display())
+            }),
+        ];
+        let mut sum = Counts::default();
+        for counts in results {
+            sum.add(counts?);
+        }
+        Ok(sum)
+    }
+
+    fn on_store<S>(
+        &self,
+        name: &str,
+        server: Result<S, impl ToString>,
+        url: impl Fn(&S) -> String,
+    ) -> Result<Counts, String> {
+        let server = server.map_err(|e| e.to_string())?;
+        let urls = [("LEASEHOLD_TEST_STORE_URL", url(&server))];
+        self.run(&format!("pytest-{name}"), root(), &["python/tests/stores"], &urls)
+    }
+
+    fn run(
+        &self,
+        name: &str,
+        tree: &Path,
+        tests: &[&str],
+        urls: &[(&str, String)],
+    ) -> Result<Counts, String> {
+        let (built, scratch, mut command) =
+            (target_dir().join("debug"), Scratch::new(), self.venv.command("sh"));
+        command
+            // pytest exits with 5 if it selects no test. As in the other parts, the counts decide whether that is a failure.
+            .args(["-c", r#"pytest "$@"; code=$?; [ $code = 5 ] || exit $code"#, "sh"])
+            .args(tests)
+            // One line for each test that failed or was skipped, for `pass_through`.
+            .args(["-rfEs", "--no-fold-skipped", "--color=no", "--basetemp"])
+            .arg(scratch.join("tests"))
+            .args(self.turn.filter.into_iter().flat_map(|filter| ["-k", filter]))
+            .current_dir(tree)
+            .envs(urls.iter().cloned())
+            .env("PYTHONPATH", &self.staged)
+            .env("LEASEHOLD_TEST_RUST_HOLDER", built.join("examples/hold"))
+            .env("LEASEHOLD_TEST_CLI", built.join("leasehold"));
+        Steps::of(self.turn).run_all(vec![job(name, command)])
+    }
 }
 
 /// `cargo xtask bench python`.
@@ -245,10 +270,15 @@ impl<'a> Steps<'a> {
     fn tools(&self, tier: Tier) -> Result<Venv, String> {
         let mut lists = vec![source().join("requirements.txt")];
         lists.extend((tier > Tier::Default).then(|| source().join("requirements-full.txt")));
-        let place = folder().join(format!("venv-{}", tier.name()));
+        self.environment(tier.name(), &lists)
+    }
+
+    /// An environment with the packages of `lists`, which is kept until they change.
+    fn environment(&self, name: &str, lists: &[PathBuf]) -> Result<Venv, String> {
+        let place = folder().join(format!("venv-{name}"));
         // Its scripts contain its path, so it cannot move.
         let mut wanted = format!("{}\n", place.display());
-        for list in &lists {
+        for list in lists {
             wanted += &read(list)?;
         }
         let stamp = place.join("installed.txt");
@@ -258,7 +288,7 @@ impl<'a> Steps<'a> {
         let venv = self.create(place)?;
         let mut pip = venv.command("pip");
         pip.args(["install", "--quiet"]);
-        for list in &lists {
+        for list in lists {
             pip.arg("--requirement").arg(list);
         }
         self.run("pip", pip)?;

@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: the release archive, with a static program that has every feature.
+//! `cargo xtask dist`: the release archive, with a static program that has every feature, and the Python packages.
 
 mod notices;
 
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::cargo::{Cargo, root, target_dir};
 use crate::leftovers::Marked;
 use crate::releases::{failed_at, write};
-use crate::{Outcome, needs};
+use crate::{Outcome, needs, python};
 
 /// Names the folder with the archive for `cli/tests/long/dist.rs`.
 pub(crate) const FOLDER: &str = "LEASEHOLD_TEST_DIST";
@@ -23,12 +23,17 @@ const COMPLETIONS: [(&str, &str); 3] =
 const LIMIT: Duration = Duration::from_secs(90 * 60);
 
 pub(crate) fn command(args: &[&str]) -> Outcome {
+    if args == ["python"] {
+        let [wheel, sdist] = python::distributions(&folder(), &Marked::new("dist"), Instant::now() + LIMIT)?;
+        println!("{wheel} and {sdist} are in {}", folder().display());
+        return Ok(());
+    }
     if !args.is_empty() {
         return Err(crate::USAGE.to_owned());
     }
     println!("{}", needs::install_for_dist()?);
     build(&Marked::new("dist"), Instant::now() + LIMIT)?;
-    println!("the archive and SHA256SUMS are in {}", folder().display());
+    println!("the archive, the Python packages and SHA256SUMS are in {}", folder().display());
     Ok(())
 }
 
@@ -36,7 +41,7 @@ pub(crate) fn folder() -> PathBuf {
     target_dir().join("dist")
 }
 
-/// Fills [`folder`] with the archive, its contents and its checksum, and returns the path of the program.
+/// Fills [`folder`] with the archive, its contents, the Python packages and their checksums, and returns the path of the program.
 ///
 /// # Errors
 /// The step that failed.
@@ -71,7 +76,8 @@ pub(crate) fn build(mark: &Marked, until: Instant) -> Result<PathBuf, String> {
     printed(&folder, "chmod", &["-R", "u=rwX,go=rX", &name])?;
     let archive = format!("{name}.tar.gz");
     printed(&folder, "tar", &["--sort=name", "--owner=root:0", "--group=root:0", "-czf", &archive, &name])?;
-    write(&folder.join("SHA256SUMS"), &printed(&folder, "sha256sum", &[&archive])?)?;
+    let [wheel, sdist] = python::distributions(&folder, mark, until)?;
+    write(&folder.join("SHA256SUMS"), &printed(&folder, "sha256sum", &[&archive, &wheel, &sdist])?)?;
     Ok(program)
 }
 
