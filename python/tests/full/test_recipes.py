@@ -69,7 +69,7 @@ def test_celery_sends_invoices_in_parallel_and_each_once(redis_url, name, tmp_pa
     assert sorted(log.read_text().split()) == sorted([*map(str, range(100)), *["skipped"] * 100])
 
 
-@pytest.mark.timeout(300)  # It starts Django ten times.
+@pytest.mark.timeout(300)  # It starts Django eight times.
 def test_django_loses_no_update(postgres_url, name, tmp_path):
     def python(*args):
         return subprocess.run([sys.executable, *args], cwd=tmp_path, capture_output=True, text=True)
@@ -99,10 +99,12 @@ def test_django_loses_no_update(postgres_url, name, tmp_path):
         address = f"http://127.0.0.1:{listener.getsockname()[1]}/1"
         args = ["gunicorn", "--workers=3", "--no-control-socket", f"--bind=fd://{listener.fileno()}"]
         with (
-            service([*args, "site_.wsgi"], tmp_path, "", name, pass_fds=[listener.fileno()]),
+            service([*args, "--preload", "site_.wsgi"], tmp_path, "", name, pass_fds=[listener.fileno()]),
             httpx.Client(timeout=LIMIT, trust_env=False) as http,
             ThreadPoolExecutor(6) as pool,
         ):
+            # The first response also waits for Django to start.
+            assert http.get(f"{address}0", timeout=None).status_code == 404
             balances = pool.map(lambda _: http.get(address).raise_for_status().json()["balance"], range(100))
             assert sorted(balances) == list(range(1, 101))
     stale = python("manage.py", "shell", "-c", "from shop.views import add_credit; add_credit(1, 7)")
