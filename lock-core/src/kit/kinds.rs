@@ -68,6 +68,7 @@ kinds! {
     Bell "revokes" Never,
     Quorum "quorum/" Never,
     Migration "migration" Never,
+    Clock "clock/" AsLease,
 }
 
 impl RecordKind {

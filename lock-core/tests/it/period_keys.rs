@@ -10,8 +10,9 @@ use futures_util::future::poll_immediate;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Clock, Error, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
-    ForceRelease, Inspection, InvalidLock, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, Page, Profile,
-    ReleaseRequest, Released, RenewAnswer, Renewal, Schedule, Token, Waiter, Watchdog, async_trait,
+    ForceRelease, Inspection, InvalidLock, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, ManualClock,
+    MemoryBackend, Page, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Schedule, Token,
+    TokenSource, Waiter, Watchdog, async_trait,
 };
 use serde_json::{Value, json};
 
@@ -128,6 +129,42 @@ async fn a_key_is_forgotten_at_its_own_age_or_the_operators() -> Result<(), Erro
     assert_eq!(listed(&client).await?, ["listed", "new", "newest"]);
     for bad in [job("k").forget_after(Duration::ZERO), client.lock("n").once_per(DAY).forget_after(DAY)] {
         assert!(matches!(runs(bad).await, Err(Error::Invalid(InvalidLock::KeyAge))));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_host_whose_clock_is_ahead_erases_no_key() -> Result<(), Error> {
+    for source in [TokenSource::Value, TokenSource::Native] {
+        let (store, plain) = at_noon()?;
+        let mut profile = plain.profile().clone();
+        profile.token = source;
+        let backend = MemoryBackend::declaring(profile, store.watchdog().context());
+        let clock = ManualClock::new();
+        clock.set_unix_micros((NOON_MS + 365 * 86_400_000) * 1_000);
+        let ahead = LeaseClient::new(backend.clone(), &Watchdog::with_clock(Arc::new(clock))?);
+        let right = LeaseClient::new(backend, store.watchdog());
+        let run =
+            |host: &LeaseClient, key: usize| runs(host.lock("n").once_for(key.to_string()).forget_after(DAY));
+        // The first ones move to a page.
+        for key in 0..205 {
+            assert!(run(&right, key).await?);
+        }
+        if source == TokenSource::Value {
+            ahead.collect_garbage().await?;
+        }
+        for key in 205..210 {
+            assert!(run(&ahead, key).await?);
+        }
+        assert_eq!(listed(&ahead).await?.len(), 5, "by its clock, the others have expired");
+        assert_eq!(listed(&right).await?.len(), 210, "{source:?}");
+
+        store.clock().set_unix_micros((NOON_MS + 86_400_000) * 1_000);
+        for key in 210..411 {
+            assert!(run(&right, key).await?);
+        }
+        let page = get(&right, "once-keys-0").await?;
+        assert_eq!(page["keys"].as_array().map(Vec::len), Some(6), "{source:?}: expired keys stay in {page}");
     }
     Ok(())
 }

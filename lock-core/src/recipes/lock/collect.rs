@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::{FutureExt, TryStreamExt};
+use tokio::sync::OnceCell;
 
 use super::Error;
 use super::limit::{Collected, LimitRecord};
@@ -63,8 +64,8 @@ impl LeaseClient {
         let (Some(movable), Some(_)) = (facets.movable, facets.fenced) else { return Ok(()) };
         let each = self.round_trip().as_nanos().max(1) * ROUND_TRIPS_EACH;
         let at_once = (self.0.operation_timeout.as_nanos() / each).clamp(1, AT_ONCE_MAX) as usize;
-        let keeps_limits = AtomicBool::new(false);
-        let collect = |record: LeaseName| self.collect_record(record, &keeps_limits).boxed();
+        let (keeps_limits, checked_time) = (AtomicBool::new(false), OnceCell::new());
+        let collect = |record: LeaseName| self.collect_record(record, &keeps_limits, &checked_time).boxed();
         let mut counts = movable.fenced_names().map_ok(collect).try_buffer_unordered(at_once);
         while let Some(count) = counts.try_next().await? {
             *removed += count;
@@ -76,6 +77,7 @@ impl LeaseClient {
         &self,
         record: LeaseName,
         keeps_limits: &AtomicBool,
+        checked_time: &OnceCell<u64>,
     ) -> Result<u64, BackendError> {
         let Some(kind) = RecordKind::of(&record) else { return Ok(0) };
         let Some(name) = RecordKind::lock_of(&record, kind.removal()) else { return Ok(0) };
@@ -90,7 +92,7 @@ impl LeaseClient {
                 keeps_limits.fetch_or(matches!(collected, Ok(Collected::StoreCannot)), Ordering::Relaxed);
                 collected.map(|collected| u64::from(collected == Collected::Removed))
             }
-            Removal::WhenSpent => self.lock(&name).collect_spent(&name, kind, record).await,
+            Removal::WhenSpent => self.lock(&name).collect_spent(&name, kind, record, checked_time).await,
             Removal::AsLease | Removal::Never => Ok(0),
         };
         match removed {

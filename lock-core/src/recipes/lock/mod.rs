@@ -16,6 +16,7 @@ mod limit;
 mod once;
 mod period;
 mod period_admin;
+mod period_clock;
 mod period_collect;
 mod period_keys;
 mod period_pages;

@@ -4,6 +4,8 @@
 //! it reads, so a removal at a mark that was read before the lock was seen free takes nothing from a later holder.
 //! A run that is recorded after its lease has ended can be removed, and then repeats.
 
+use tokio::sync::OnceCell;
+
 use super::period_keys::Keys;
 use super::period_record::Record;
 use super::{Error, Lock, names_of};
@@ -13,22 +15,28 @@ use crate::{Effect, LeaseName};
 
 impl Lock {
     /// Removes `record` if it is spent, and with an index its pages. Returns the number of removed records.
+    /// The records of one collection share `checked_time`.
     pub(super) async fn collect_spent(
         &self,
         name: &LeaseName,
         kind: RecordKind,
         record: LeaseName,
+        checked_time: &OnceCell<u64>,
     ) -> Result<u64, Error> {
         let (client, names) = (&self.options.client, names_of(name)?);
         let values = client.values_for("a job that runs once per period")?;
-        let Some(pages) = self.spent_pages(kind).await? else { return Ok(0) };
+        let Some(pages) = self.spent_pages(kind, self.now_unix_ms()).await? else { return Ok(0) };
+        let unix_ms = match kind {
+            RecordKind::Periods => self.now_unix_ms(),
+            _ => *checked_time.get_or_try_init(|| self.checked_time()).await?,
+        };
         let mut records: Vec<_> = (0..pages).map(|index| names.key_page(index)).collect();
         records.push(record);
         let mut marks = Vec::new();
         for record in &records {
             marks.push(client.bounded("collect", Effect::Unknown, high_water_mark(values, record)).await?);
         }
-        if client.inspect(name).await?.is_taken() || self.spent_pages(kind).await? != Some(pages) {
+        if client.inspect(name).await?.is_taken() || self.spent_pages(kind, unix_ms).await? != Some(pages) {
             return Ok(0);
         }
         let mut removed = 0;
@@ -41,8 +49,8 @@ impl Lock {
         Ok(removed)
     }
 
-    /// If a record of `kind` is spent, the number of pages that go with it.
-    async fn spent_pages(&self, kind: RecordKind) -> Result<Option<u32>, Error> {
+    /// If a record of `kind` is spent at `unix_ms`, the number of pages that go with it.
+    async fn spent_pages(&self, kind: RecordKind, unix_ms: u64) -> Result<Option<u32>, Error> {
         if kind == RecordKind::Periods {
             let record: Record = self.stored(kind)?.read(None).await?;
             return Ok(record.into_text().is_none().then_some(0));
@@ -51,8 +59,8 @@ impl Lock {
         Ok(match kind {
             // A page tells of splits that the index has missed, so it goes alone only if there is no index.
             RecordKind::KeyPage if keys.has_pages() => None,
-            RecordKind::KeyIndex => keys.spent_pages().await?,
-            _ => keys.spent_pages().await?.map(|_| 0),
+            RecordKind::KeyIndex => keys.spent_pages(unix_ms).await?,
+            _ => keys.spent_pages(unix_ms).await?.map(|_| 0),
         })
     }
 }

@@ -37,7 +37,7 @@ impl Content for Index {
 }
 
 pub(super) struct Keys<'a> {
-    /// The keys outside the pages, in the order in which they finished.
+    /// The keys outside the pages, in the order in which they finished. Some may have expired.
     latest: Vec<Entry>,
     pages: Pages<'a>,
 }
@@ -55,14 +55,17 @@ impl<'a> Keys<'a> {
             None => (list.await?, index.await?),
         };
         let seed = writer.filter(|_| index.seed == 0).map_or(index.seed, |writer| writer.token.get());
-        let pages = Pages { lock, count: index.pages, seed, now_unix_ms: lock.now_unix_ms() };
-        let mut latest = with_dropped(list.into_keys(), index.latest);
-        latest.retain(|entry| entry.counts_at(pages.now_unix_ms));
+        let latest = with_dropped(list.into_keys(), index.latest);
+        let deletion_unix_ms = writer.map_or(0, |writer| lock.deletion_time(writer.token, &latest));
+        let pages =
+            Pages { lock, count: index.pages, seed, now_unix_ms: lock.now_unix_ms(), deletion_unix_ms };
         Ok(Keys { latest, pages })
     }
 
     pub(super) async fn contains(mut self, key: &str) -> Result<bool, Error> {
-        Ok(self.latest.iter().any(|entry| entry.key == key) || self.pages.contains(key).await?)
+        let is_listed =
+            self.latest.iter().any(|entry| entry.key == key && entry.counts_at(self.pages.now_unix_ms));
+        Ok(is_listed || self.pages.contains(key).await?)
     }
 
     pub(super) async fn list(mut self) -> Result<Vec<FinishedPeriod>, Error> {
@@ -74,10 +77,11 @@ impl<'a> Keys<'a> {
         self.pages.count > 0
     }
 
-    /// The number of pages, if no key counts any more.
-    pub(super) async fn spent_pages(mut self) -> Result<Option<u32>, Error> {
+    /// The number of pages, if no key counts at `unix_ms`.
+    pub(super) async fn spent_pages(mut self, unix_ms: u64) -> Result<Option<u32>, Error> {
         let indexed = self.pages.count;
-        let is_spent = self.latest.is_empty() && self.pages.are_spent().await?;
+        let is_spent = !self.latest.iter().any(|entry| entry.counts_at(unix_ms))
+            && self.pages.are_spent(unix_ms).await?;
         // After an interrupted removal, a split that the index has missed would hide later keys.
         Ok((is_spent && self.pages.count == indexed).then_some(indexed))
     }
@@ -101,6 +105,8 @@ impl<'a> Keys<'a> {
         writer: &Writer,
         unix_ms: u64,
     ) -> Result<Vec<FinishedPeriod>, Error> {
+        // An operator frees the space of expired keys without waiting for a later run.
+        self.pages.deletion_unix_ms = self.pages.lock.time_checked_by(writer.token);
         let older = self.pages.remove_until(writer, unix_ms).await?;
         let latest = self.latest.extract_if(.., |entry| entry.requested_unix_ms <= unix_ms).collect();
         let removed = finished(older, latest, self.pages.now_unix_ms);
@@ -109,6 +115,7 @@ impl<'a> Keys<'a> {
 
     async fn write(self, writer: &Writer) -> Result<(), Error> {
         let Keys { latest: mut older, mut pages } = self;
+        older.retain(|entry| entry.counts_at(pages.deletion_unix_ms));
         let mut leaving = older.len().saturating_sub(Schedule::KEYS_MAX);
         let list = loop {
             match Record::of_keys(&older[leaving..]).into_text() {
@@ -142,7 +149,8 @@ fn with_dropped(list: Vec<Entry>, mut copy: Vec<Entry>) -> Vec<Entry> {
 }
 
 /// Each key that still counts, oldest first.
-fn finished(mut older: Vec<Entry>, latest: Vec<Entry>, now_unix_ms: u64) -> Vec<FinishedPeriod> {
+fn finished(mut older: Vec<Entry>, mut latest: Vec<Entry>, now_unix_ms: u64) -> Vec<FinishedPeriod> {
+    latest.retain(|entry| entry.counts_at(now_unix_ms));
     let listed: HashSet<_> = latest.iter().map(|entry| &entry.key).collect();
     older.retain(|entry| entry.counts_at(now_unix_ms) && !listed.contains(&entry.key));
     older.sort_by_key(|entry| entry.requested_unix_ms);

@@ -56,6 +56,8 @@ pub(super) struct Pages<'a> {
     /// Differs between names, so that no fixed set of keys crowds one page.
     pub(super) seed: u64,
     pub(super) now_unix_ms: u64,
+    /// A write deletes the keys that had expired by [this time](super::period_clock).
+    pub(super) deletion_unix_ms: u64,
 }
 
 impl<'a> Pages<'a> {
@@ -95,7 +97,7 @@ impl<'a> Pages<'a> {
         for (index, mut keys) in (0..).zip(self.all(Some(writer)).await?) {
             let before = removed.len();
             removed.extend(keys.extract_if(.., |entry| {
-                entry.requested_unix_ms <= unix_ms || !entry.counts_at(self.now_unix_ms)
+                entry.requested_unix_ms <= unix_ms || !entry.counts_at(self.deletion_unix_ms)
             }));
             is_empty &= keys.is_empty();
             if removed.len() > before {
@@ -114,12 +116,12 @@ impl<'a> Pages<'a> {
         Ok(removed)
     }
 
-    /// Whether every key has expired. It reads one page at a time, and stops at the first key that counts.
-    pub(super) async fn are_spent(&mut self) -> Result<bool, Error> {
+    /// Whether every key has expired by `unix_ms`. It reads one page at a time, and stops at the first key that counts.
+    pub(super) async fn are_spent(&mut self, unix_ms: u64) -> Result<bool, Error> {
         let mut index = 0;
         while index < self.count {
             let page = self.read(index, None).await?;
-            if page.keys.iter().any(|entry| entry.counts_at(self.now_unix_ms)) {
+            if page.keys.iter().any(|entry| entry.counts_at(unix_ms)) {
                 return Ok(false);
             }
             (self.count, index) = (self.count.max(page.pages), index + 1);
@@ -186,7 +188,7 @@ impl<'a> Pages<'a> {
 
     /// Returns the page's size in bytes.
     async fn write(&self, writer: &Writer, index: u32, mut keys: Vec<Entry>) -> Result<usize, Error> {
-        keys.retain(|entry| entry.counts_at(self.now_unix_ms));
+        keys.retain(|entry| entry.counts_at(self.deletion_unix_ms));
         let text = Page { format: FORMAT, pages: self.count, keys }.to_text();
         let bytes = text.len();
         self.stored(index)?.write(writer, Some(text)).await?;
