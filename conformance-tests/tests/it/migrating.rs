@@ -389,6 +389,40 @@ async fn fenced_values_move_with_their_names() {
     assert_eq!(got(&stores.source, "new").await, Some(("2".to_owned(), 7)), "it was left");
 }
 
+async fn forget(store: &MemoryBackend, mark: u64) {
+    assert!(store.forget_fenced(&name("job"), Token::new(mark).expect("legal")).await.expect("answered"));
+}
+
+#[tokio::test]
+async fn moving_back_revives_no_removed_value_unless_the_data_was_lost() {
+    for is_lost in [false, true] {
+        let watchdog = Watchdog::start().expect("threads");
+        let mut stores = Stores::new(&watchdog);
+        assert_eq!(put(&stores.source, "old", "1", 3).await, Fenced::Accepted);
+        go(&stores.migration(), FINISH).await.expect("moved");
+        if is_lost {
+            stores.target = MemoryBackend::new(watchdog.context());
+        } else {
+            forget(&stores.target, 3).await;
+        }
+        go(&stores.exchanged().migration(), FINISH).await.expect("moved back");
+        assert_eq!(got(&stores.source, "old").await.is_some(), is_lost);
+    }
+}
+
+#[tokio::test]
+async fn a_second_attempt_revives_no_value_that_was_removed_after_an_abort() {
+    let watchdog = Watchdog::start().expect("threads");
+    let stores = Stores::new(&watchdog);
+    assert_eq!(put(&stores.source, "old", "1", 3).await, Fenced::Accepted);
+    go_until(&stores.migration(), FORCE, Some(Stage::Sealed)).await.expect("copied");
+    go(&stores.migration(), Goal::Abort).await.expect("aborted");
+    assert!(got(&stores.target, "old").await.is_some(), "the copy stays");
+    forget(&stores.source, 3).await;
+    go(&stores.migration(), FINISH).await.expect("moved");
+    assert_eq!(got(&stores.target, "old").await, None);
+}
+
 #[tokio::test]
 async fn a_target_with_fenced_values_of_its_own_is_refused() {
     let watchdog = Watchdog::start().expect("threads");

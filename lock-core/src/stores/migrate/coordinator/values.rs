@@ -12,7 +12,7 @@
 //! 3. A coordinator that finds a batch not done waits until no lease is held with those tokens, and then raises the
 //!    target's marks above them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::pin::pin;
 
 use futures_util::future::{ready, try_join, try_join_all};
@@ -22,17 +22,19 @@ use serde::{Deserialize, Serialize};
 use super::census::Walk;
 use super::{Migration, MigrationError, Waiting};
 use crate::kit::fence::high_water_mark;
-use crate::migrate::decide::Side;
+use crate::migrate::decide::{Side, Stage};
 use crate::migrate::granted_token;
 use crate::migrate::{Movable, NameStream};
 use crate::stores::migrate::groups::is_bookkeeping;
-use crate::stores::migrate::record::{Change, Place, RESERVED, reserved};
+use crate::stores::migrate::record::{Change, Part, Place, RESERVED, reserved};
 use crate::{BackendError, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, Token};
 
 /// The key of the last [`Batch`], beside the record; and of the id of the last one that is done, under [`DONE`].
 const BATCH: &str = "batch";
 /// Names that are compared at the same time.
 const NAMES_AT_ONCE: usize = 32;
+/// Bounds the memory of a copy. Further names are compared once for each store that lists them.
+const REMEMBERED_MAX: usize = 1_000_000;
 /// Looks at one name whose holder writes meanwhile.
 const LOOKS_MAX: usize = 16;
 
@@ -153,11 +155,43 @@ impl Migration {
         if let Some(name) = self.fence_out_interrupted_batch().await? {
             return Ok(Some(Waiting::InterruptedCopy { name }));
         }
-        let mut chunks = pin!(moving(self.movable(Side::Source)?).chunks(NAMES_AT_ONCE));
-        while let Some(names) = chunks.next().await {
-            self.copy_names(change, names.into_iter().collect::<Result<_, _>>()?).await?;
+        let mut compared = HashSet::new();
+        self.copy_names_of(Side::Source, change, &mut compared).await?;
+        // A name that was removed from the source has left no mark there.
+        if self.is_target_an_older_copy().await? {
+            self.copy_names_of(Side::Target, change, &mut compared).await?;
         }
         Ok(None)
+    }
+
+    /// Whether the source's values replace all of the target's. After a data loss in the source, a former source has the
+    /// only copy of the fleet's values.
+    async fn is_target_an_older_copy(&self) -> Result<bool, MigrationError> {
+        let Some(left) = Place { part: Part::Out, ..self.place(Side::Target)? }.read().await? else {
+            // Its values come from this migration, or from one that was aborted.
+            return Ok(true);
+        };
+        let arrived = Place { part: Part::In, ..self.place(Side::Source)? }.read().await?;
+        Ok(left.stage == Stage::Target && arrived.is_some_and(|record| record.stage == Stage::Target))
+    }
+
+    /// Copies the names that `side` lists, except those that were `compared` already.
+    async fn copy_names_of(
+        &self,
+        side: Side,
+        change: &Change,
+        compared: &mut HashSet<LeaseName>,
+    ) -> Result<(), MigrationError> {
+        let mut chunks = pin!(moving(self.movable(side)?).chunks(NAMES_AT_ONCE));
+        while let Some(names) = chunks.next().await {
+            let mut names: Vec<LeaseName> = names.into_iter().collect::<Result<_, _>>()?;
+            names.retain(|name| !compared.contains(name));
+            if compared.len() < REMEMBERED_MAX {
+                compared.extend(names.iter().cloned());
+            }
+            self.copy_names(change, names).await?;
+        }
+        Ok(())
     }
 
     async fn copy_names(&self, change: &Change, mut names: Vec<LeaseName>) -> Result<(), MigrationError> {
