@@ -40,8 +40,8 @@ const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// Scheme suffixes that select a mode, a route to the server or encryption. Any other names a driver: SQLAlchemy's are
-/// plugins, so they cannot be listed.
-const SETTINGS: &str = "advisory s ssl tls mtls secure srv ssh unix socket cloudsql cluster replica replication loadbalance \
+/// plugins, so they cannot be listed. `unix` and `socket` only repeat what the host or a parameter says.
+const SETTINGS: &str = "advisory s ssl tls mtls secure srv ssh cloudsql cluster replica replication loadbalance \
     failover sqlcipher pysqlcipher";
 
 const QUOTES: [(char, char); 5] = [('"', '"'), ('\'', '\''), ('`', '`'), ('“', '”'), ('‘', '’')];

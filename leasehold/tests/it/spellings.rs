@@ -12,6 +12,8 @@ const SAME: &[(&str, &str)] = &[
     ("postgresql+advisory://u@h/d?mode=advisory&serverVersion=16&charset=utf8", "postgres://u@h/d?mode=advisory"),
     ("postgres+advisory://u@h/d?mode=rows", "postgres://u@h/d?mode=rows"),
     ("postgresql+plugin://u@h/d", "postgres://u@h/d"),
+    ("postgres+unix://u@%2Frun%2Fpostgresql/d", "postgres://u@%2Frun%2Fpostgresql/d"),
+    ("mysql+socket://u@localhost/d?socket=/run/m.sock", "mysql://u@localhost/d?socket=/run/m.sock"),
     ("sqlite+libsql:////a.db", "sqlite:///a.db"),
     ("postgresql+psycopg_async://u@h/d?ssl={on}&sslsni={on}", "postgres://u@h/d?sslmode=verify-full"),
     ("postgres://u@h/d?ssl={off}", "postgres://u@h/d?sslmode=disable"),
