@@ -53,6 +53,13 @@ pub enum Credentials {
         /// The token service. `None` means that of AWS in the bucket's region.
         endpoint: Option<String>,
     },
+    /// The role of a container whose agent asks for a fixed token.
+    Container {
+        /// The agent's URL.
+        url: String,
+        /// The token.
+        token: Secret,
+    },
 }
 
 /// The settings of a client. Start with [`S3Config::new`] or [`S3Config::from_params`].
@@ -159,11 +166,12 @@ impl S3Config {
     /// The URL that an object's key is appended to.
     pub(crate) fn bucket_url(&self) -> Result<String, ConfigError> {
         let S3Config { bucket, region, .. } = self;
+        let domain = aws_domain(region);
         let url = match &self.endpoint {
             Some(endpoint) => origin(endpoint).map(|origin| format!("{origin}/{bucket}")),
             // The certificate's wildcard covers one label.
-            None if bucket.contains('.') => Some(format!("https://s3.{region}.amazonaws.com/{bucket}")),
-            None => origin(&format!("https://{bucket}.s3.{region}.amazonaws.com")),
+            None if bucket.contains('.') => Some(format!("https://s3.{region}.{domain}/{bucket}")),
+            None => origin(&format!("https://{bucket}.s3.{region}.{domain}")),
         };
         url.ok_or(PARAMS.bad_value("endpoint", "https://HOST:PORT or http://, without a login or a path"))
     }
@@ -212,6 +220,10 @@ impl S3Config {
     }
 }
 
+pub(crate) fn aws_domain(region: &str) -> &'static str {
+    if region.starts_with("cn-") { "amazonaws.com.cn" } else { "amazonaws.com" }
+}
+
 fn is_word(text: &str, punctuation: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || punctuation.contains(c))
 }
@@ -228,4 +240,18 @@ pub(crate) fn http_url(text: &str) -> Option<url::Url> {
 pub(crate) fn origin(text: &str) -> Option<String> {
     let url = http_url(text).filter(|url| url.path() == "/" && url.query().is_none())?;
     Some(url.origin().ascii_serialization())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_region_in_china_has_its_own_domain() {
+        let url = |region: &str| {
+            S3Config { region: region.to_owned(), ..S3Config::new("b", "p") }.bucket_url().expect("valid")
+        };
+        assert_eq!(url("cn-north-1"), "https://b.s3.cn-north-1.amazonaws.com.cn");
+        assert_eq!(url("ca-west-1"), "https://b.s3.ca-west-1.amazonaws.com");
+    }
 }

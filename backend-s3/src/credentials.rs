@@ -8,7 +8,7 @@ use leasehold_record::StoreError;
 use object_store::StaticCredentialProvider;
 use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential, AwsCredentialProvider};
 
-use crate::config::{Credentials, PARAMS, S3Config, http_url, origin};
+use crate::config::{Credentials, PARAMS, S3Config, aws_domain, http_url, origin};
 use crate::role::Role;
 use crate::transport::{Transport, tls_for};
 
@@ -29,6 +29,7 @@ impl Signer {
         let bad_url =
             || PARAMS.contradiction("the credentials service has no HTTP URL: correct its variable");
         let checked = |url: &str| http_url(url).map(String::from).ok_or_else(bad_url);
+        let mut authorization = None;
         let (url, settings) = match credentials {
             Credentials::Keys { id, secret, session_token } => {
                 let token = session_token.as_ref().map(|token| token.expose().to_owned());
@@ -56,9 +57,18 @@ impl Signer {
                 let (url, file) = (checked(url)?, (Key::ContainerAuthorizationTokenFile, token_file.clone()));
                 (url.clone(), vec![(Key::ContainerCredentialsFullUri, url), file])
             }
+            Credentials::Container { url, token } => {
+                check_printable(token.expose().as_bytes())?;
+                let header = http::HeaderValue::from_str(token.expose()).expect("it is printable");
+                authorization.insert(header).set_sensitive(true);
+                // object_store takes this token only from a file. It gets an empty one, and the transport adds the token.
+                let empty = if cfg!(windows) { "NUL" } else { "/dev/null" };
+                let (url, file) = (checked(url)?, (Key::ContainerAuthorizationTokenFile, empty.to_owned()));
+                (url.clone(), vec![(Key::ContainerCredentialsFullUri, url), file])
+            }
             Credentials::WebIdentity { role_arn, token_file, endpoint } => {
                 PARAMS.read_file("AWS_WEB_IDENTITY_TOKEN_FILE", token_file.as_ref())?;
-                let of_aws = format!("https://sts.{}.amazonaws.com", config.region);
+                let of_aws = format!("https://sts.{}.{}", config.region, aws_domain(&config.region));
                 let url = checked(endpoint.as_ref().unwrap_or(&of_aws))?;
                 let file = (Key::WebIdentityTokenFile, token_file.clone());
                 (url.clone(), vec![(Key::StsEndpoint, url), (Key::RoleArn, role_arn.clone()), file])
@@ -67,7 +77,8 @@ impl Signer {
         // The store's CA may be a private one, and then does not cover the token service of AWS.
         let is_of_aws = matches!(credentials, Credentials::WebIdentity { endpoint: None, .. });
         let ca = config.tls_ca.clone().filter(|_| !is_of_aws || config.endpoint.is_none());
-        let issuer = Transport::new(tls_for(&url, ca)?, config.connect_timeout);
+        let mut issuer = Transport::new(tls_for(&url, ca)?, config.connect_timeout);
+        issuer.authorization = authorization;
         let builder =
             settings.into_iter().fold(issuer.builder(config), |it, (key, value)| it.with_config(key, value));
         let client = builder.build().map_err(|_| bad_url())?;

@@ -31,6 +31,16 @@ pub(crate) fn of_reply(reply: &Reply, permission: &str) -> StoreError {
         (400, "EntityTooLarge") | (413, _) => {
             (ConfigInvalid, "the record is too large: write smaller values")
         }
+        (400, "KMS.ThrottlingException") => {
+            (Unavailable, "KMS limits the rate of requests: enable an S3 Bucket Key")
+        }
+        (400, code) if code.starts_with("KMS.") => (
+            ConfigInvalid,
+            "check that the key of sse_kms_key, or the bucket's default key, exists and is enabled",
+        ),
+        (400 | 404 | 405, code) if !code.is_empty() => {
+            (ConfigInvalid, "check the URL's parameters and the bucket's settings")
+        }
         (400 | 404 | 405, _) => (ConfigInvalid, "check that endpoint is an S3 API, and if it needs https://"),
         (200..=299, _) => {
             let message = "the response was not understood: check that endpoint is an S3 API, and that only leasehold writes \

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 use std::{fmt, io};
 
-use http::{HeaderMap, Method, StatusCode};
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{Client, connect};
@@ -94,6 +94,8 @@ pub(crate) struct Transport {
     last: Arc<Mutex<Option<Result<Reply, StoreError>>>>,
     /// Whether the last request has left a socket for the next.
     is_open: Arc<AtomicBool>,
+    /// Replaces the `Authorization` header of each request.
+    pub(crate) authorization: Option<HeaderValue>,
 }
 
 /// The TLS settings for `url`. A plain connection must work on a system without CAs.
@@ -116,7 +118,7 @@ impl Transport {
         tcp.set_connect_timeout(Some(connect_timeout));
         let connector = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
         let client = Client::builder(TokioExecutor::new()).build(connector.wrap_connector(tcp));
-        Transport { client, last: Arc::default(), is_open: Arc::default() }
+        Transport { client, last: Arc::default(), is_open: Arc::default(), authorization: None }
     }
 
     /// A client on this connection, without retries: a second attempt reports a write that was applied as a conflict.
@@ -138,6 +140,9 @@ impl Transport {
     }
 
     async fn exchange(&self, mut request: HttpRequest) -> Result<(Reply, HttpResponse), StoreError> {
+        if let Some(token) = &self.authorization {
+            request.headers_mut().insert(http::header::AUTHORIZATION, token.clone());
+        }
         let (is_write, connection) =
             (request.method() == Method::PUT, connect::capture_connection(&mut request));
         let response =
@@ -167,7 +172,8 @@ impl Transport {
 
 fn code_in(xml: &[u8]) -> Option<&str> {
     let (code, _) = str::from_utf8(xml).ok()?.split_once("<Code>")?.1.split_once('<')?;
-    (code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric())).then_some(code)
+    (code.len() <= 64 && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'.'))
+        .then_some(code)
 }
 
 fn broken(error: &(dyn Error + 'static), is_unsent: bool) -> StoreError {

@@ -102,13 +102,16 @@ fn instance(env: Env<'_>) -> Result<Credentials, ConfigError> {
 }
 
 fn container(env: Env<'_>) -> Result<Credentials, ConfigError> {
-    let pod = env("AWS_CONTAINER_CREDENTIALS_FULL_URI").zip(env("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"));
-    match (env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI"), pod) {
-        (Some(path), _) => Ok(Credentials::Task { path }),
-        (None, Some((url, token_file))) => Ok(Credentials::Pod { url, token_file }),
-        (None, None) => Err(PARAMS.contradiction(
-            "credentials=container needs AWS_CONTAINER_CREDENTIALS_RELATIVE_URI, or AWS_CONTAINER_CREDENTIALS_FULL_URI and \
-             AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE: give the task or pod a role",
+    if let Some(path) = env("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI") {
+        return Ok(Credentials::Task { path });
+    }
+    let url = env("AWS_CONTAINER_CREDENTIALS_FULL_URI");
+    match (url, env("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"), env("AWS_CONTAINER_AUTHORIZATION_TOKEN")) {
+        (Some(url), Some(token_file), _) => Ok(Credentials::Pod { url, token_file }),
+        (Some(url), None, Some(token)) => Ok(Credentials::Container { url, token: Secret::new(token) }),
+        _ => Err(PARAMS.contradiction(
+            "credentials=container needs AWS_CONTAINER_CREDENTIALS_RELATIVE_URI, or AWS_CONTAINER_CREDENTIALS_FULL_URI with \
+             AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE or AWS_CONTAINER_AUTHORIZATION_TOKEN: give the task or pod a role",
         )),
     }
 }

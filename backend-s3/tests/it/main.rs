@@ -183,6 +183,21 @@ async fn a_role_is_used_on_request_and_its_keys_are_kept() {
 }
 
 #[tokio::test]
+async fn a_containers_token_goes_only_to_its_agent() {
+    let (mock, dir) = (Mock::start(Fault::None), Scratch::new());
+    let variables =
+        roles(&mock, &dir).replace("AUTHORIZATION_TOKEN_FILE=", "AUTHORIZATION_TOKEN=hidden&UNUSED=");
+    let config = parse("leases?credentials=container", &variables).expect("valid");
+    let backend = connect(&config).await.expect("connected");
+    hold(&backend, "job").await;
+    assert!(!format!("{config:?} {backend:?}").contains("hidden"));
+    assert_eq!(mock.count("GET", "/worker"), 1);
+    for (_, path, headers) in &mock.state().requests {
+        assert_eq!(headers["authorization"] == "hidden", path == "/worker", "{path}");
+    }
+}
+
+#[tokio::test]
 async fn a_roles_keys_stay_in_use_until_the_next_ones_arrive() {
     let (mock, dir) = (Mock::start(Fault::None), Scratch::new());
     // They are due for renewal from the start.
@@ -349,6 +364,14 @@ async fn a_refusal_says_what_to_do_and_repeats_no_token() {
         ("GET", 301, "PermanentRedirect", ErrorKind::ConfigInvalid, "region=eu-west-1"),
         ("GET", 404, "", ErrorKind::ConfigInvalid, "S3 API"),
         ("PUT", 404, "NoSuchBucket", ErrorKind::ConfigInvalid, "does not exist"),
+        (
+            "PUT",
+            400,
+            "KMS.NotFoundException",
+            ErrorKind::ConfigInvalid,
+            "KMS.NotFoundException; check that the key",
+        ),
+        ("PUT", 400, "InvalidArgument", ErrorKind::ConfigInvalid, "InvalidArgument; check the URL's"),
         ("PUT", 413, "", ErrorKind::ConfigInvalid, "too large"),
         ("GET", 503, "SlowDown", ErrorKind::Unavailable, "503 SlowDown"),
     ] {
