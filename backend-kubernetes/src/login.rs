@@ -45,8 +45,12 @@ impl Login {
         if let Some(path) = user.token_file.take() {
             let text = std::fs::read_to_string(&path).map_err(|error| error.to_string());
             let header = text.and_then(|text| bearer(&text).ok_or_else(|| "it is not one line".to_owned()));
-            token = Some(header.map_err(|why| format!("cannot use the token file {path}: {why}"))?);
-            user.token = None;
+            match header {
+                Ok(header) => (token, user.token) = (Some(header), None),
+                // As in kubectl, the token beside it is the fallback.
+                Err(_) if user.token.is_some() => {}
+                Err(why) => return Err(format!("cannot use the token file {path}: {why}")),
+            }
         }
         let has_password = user.username.is_some() && user.password.is_some();
         let has_other = token.is_some() || user.token.is_some() || has_password || has_provider;
@@ -119,6 +123,11 @@ fn client(config: Config) -> Result<Client, String> {
         Error::ProxyProtocolDisabled { .. } | Error::ProxyProtocolUnsupported { .. } => {
             "the kubeconfig's proxy-url is not supported: remove it, or connect through `kubectl proxy`"
                 .to_owned()
+        }
+        // kube-client reports it as an invalid key.
+        error if error.to_string().contains("UnsupportedCertVersion") => {
+            "the kubeconfig's client certificate is X.509 version 1, and only version 3 is supported: reissue it with an \
+             extension (openssl x509 -req -extfile FILE, with extendedKeyUsage=clientAuth in FILE)".to_owned()
         }
         error => format!("the kubeconfig's certificates or key cannot be used ({error}): replace them"),
     })

@@ -20,8 +20,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 pub(crate) fn run(exec: &ExecConfig, may_prompt: bool) -> Result<Value, String> {
     let program =
         exec.command.as_deref().ok_or("the kubeconfig's credential plugin has no command: add one")?;
-    let is_silent = exec.interactive_mode == Some(ExecInteractiveMode::Never);
-    let is_interactive = may_prompt && !is_silent;
+    let is_interactive = may_prompt && exec.interactive_mode != Some(ExecInteractiveMode::Never);
     let mut request = json!({"apiVersion": exec.api_version, "kind": "ExecCredential", "spec": {"interactive": is_interactive}});
     if let Some(cluster) = &exec.cluster {
         request["spec"]["cluster"] = json!(cluster);
@@ -33,8 +32,8 @@ pub(crate) fn run(exec: &ExecConfig, may_prompt: bool) -> Result<Value, String> 
         .env("KUBERNETES_EXEC_INFO", request.to_string())
         .stdin(if is_interactive { Stdio::inherit() } else { Stdio::null() })
         .stdout(Stdio::piped())
-        // Some print the address of a login page.
-        .stderr(if is_silent { Stdio::null() } else { Stdio::inherit() });
+        // Some print the address of a login page, or why they failed.
+        .stderr(Stdio::inherit());
     let mut child = command.spawn().map_err(|error| {
         let advice =
             exec.install_hint.as_deref().unwrap_or("install it, or correct the kubeconfig's command");

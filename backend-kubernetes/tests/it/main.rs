@@ -14,6 +14,7 @@ use leasehold_core::{
 use leasehold_kubernetes::{KubernetesConfig, object_name};
 use leasehold_record::RecordBackend;
 use leasehold_testkit::Scratch;
+use leasehold_testkit::tls::{Pki, Unusual};
 use mock::{Mock, NOW};
 use serde_json::{Value, json};
 
@@ -273,7 +274,12 @@ async fn unusable_credentials_are_explained_without_their_secrets() {
         kubeconfig(&mock, "", &exec)
     };
     let proxied = kubeconfig(&mock, &format!("proxy-url: 'http://me:hunter2@{}'", mock.addr), "");
+    let pki = Pki::new().expect("an authority");
+    let old = pki.unusual(Unusual::Version1).expect("a certificate");
+    let old = format!("client-certificate: '{}', client-key: '{}'", old.cert.display(), old.key.display());
+    let authority = format!("certificate-authority: '{}'", pki.ca().display());
     for (text, context, advice) in [
+        (Some(kubeconfig(&mock, &authority, &old)), "mock", "only version 3"),
         (None, "mock", "failed to read kubeconfig"),
         (Some("users: [{token: hunter2".to_owned()), "mock", "not valid"),
         (Some(kubeconfig(&mock, "", "token: hunter2")), "prod", "no such context"),
@@ -291,4 +297,13 @@ async fn unusable_credentials_are_explained_without_their_secrets() {
     mock.state().hides_date = true;
     let error = connect_with(Some(&kubeconfig(&mock, "", "")), "mock").await.expect_err("no clock");
     assert_eq!(error.kind(), ErrorKind::Unsupported);
+}
+
+#[tokio::test]
+async fn a_token_stands_in_for_a_missing_token_file() {
+    let mock = Mock::start();
+    connect_with(Some(&kubeconfig(&mock, "", "tokenFile: absent, token: spare")), "mock")
+        .await
+        .expect("connected");
+    assert!(mock.state().last_token.ends_with("spare"));
 }
