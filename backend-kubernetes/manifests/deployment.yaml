@@ -1,16 +1,12 @@
-# Three replicas, of which the leader runs the command. Only the leader is ready, so the Service reaches no other. Apply role.yaml first.
+# Three replicas, of which the leader runs the command. Apply role.yaml first.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: scheduler
 spec:
   replicas: 3
-  strategy:
-    rollingUpdate:
-      # A new pod cannot become ready while an old one leads, so the rollout must not wait for that.
-      maxUnavailable: 100%
-  # This value disables the deadline, which standbys would always miss.
-  progressDeadlineSeconds: 2147483647
+  # /healthz answers before the store does. A pod that the store refuses exits within this time, which halts the rollout.
+  minReadySeconds: 10
   selector:
     matchLabels:
       app: scheduler
@@ -43,9 +39,6 @@ spec:
             - name: LEASEHOLD_STORE
               value: "k8s://"
           ports:
-            # Your command's port.
-            - name: http
-              containerPort: 8080
             - name: metrics
               containerPort: 9187
           livenessProbe:
@@ -53,12 +46,12 @@ spec:
               path: /healthz
               port: metrics
             timeoutSeconds: 5
+          # Standbys are ready too. With /leader here, rollouts and node drains would never finish.
           readinessProbe:
             httpGet:
-              path: /leader
+              path: /healthz
               port: metrics
-            periodSeconds: 2
-            failureThreshold: 1
+            timeoutSeconds: 5
           # Add what your command needs.
           resources:
             requests:
@@ -69,14 +62,14 @@ spec:
             capabilities:
               drop: [ALL]
 ---
-apiVersion: v1
-kind: Service
+# A drain evicts one pod at a time, so a standby is always there to take over.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
 metadata:
   name: scheduler
 spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
-    app: scheduler
-  ports:
-    - name: http
-      port: 80
-      targetPort: http
+    matchLabels:
+      app: scheduler

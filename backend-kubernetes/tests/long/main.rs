@@ -195,7 +195,7 @@ async fn the_server_accepts_the_example_workloads() {
     SERVER.kubectl(&["label", "namespace", "examples", "pod-security.kubernetes.io/warn=restricted"]);
     let apply = ["apply", "-n", "examples", "--validate=strict", "--warnings-as-errors", "-f", "manifests"];
     let applied = SERVER.kubectl(&apply);
-    assert!(applied.contains("service/scheduler created"), "{applied}");
+    assert!(applied.contains("poddisruptionbudget.policy/scheduler created"), "{applied}");
     assert!(applied.contains("cronjob.batch/report created"), "{applied}");
     assert!(applied.contains("deployment.apps/scheduler created"), "{applied}");
 }

@@ -2,13 +2,13 @@
 
 #![cfg(all(feature = "kubernetes", feature = "mysql", feature = "s3", feature = "sqlite"))]
 
+use leasehold_testkit::eventually;
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
 use leasehold_testkit::mysql::MysqlServer;
-use leasehold_testkit::{Port, Proc, eventually};
 
 use crate::common::reading::creates_nothing;
-use crate::common::{Bench, Ran, SOON, finish};
+use crate::common::{Bench, Ran, SOON};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_leasehold");
 
@@ -89,60 +89,6 @@ fn kubernetes() {
     let url = format!("k8s://123?kubeconfig={}&skew=0", server.admin().display());
     let findings = commands_work(&bench, &url, "k8s");
     assert!(findings.contains("LH805") && !findings.contains("LH803"), "{findings}");
-}
-
-/// Runs the `kubectl` lines of `docs/leader.md` and `docs/cron.md`, and then the workloads' commands with their Role.
-#[test]
-fn the_kubernetes_task_pages_work_as_written() {
-    let (bench, server) = (Bench::new(), KubeServer::start(&[]).expect("a server"));
-    let (leader, cron) = (include_str!("../../../docs/leader.md"), include_str!("../../../docs/cron.md"));
-    let kubectl = |line: &str| {
-        let line = line.replace(" -f ", " -f ../");
-        server.kubectl(&line.split_whitespace().take_while(|word| *word != "#").collect::<Vec<_>>())
-    };
-    kubectl("create namespace jobs");
-    for line in leader.lines().chain(cron.lines()).filter_map(|line| line.trim().strip_prefix("kubectl ")) {
-        kubectl(line);
-    }
-    let token = kubectl("create token leasehold --namespace jobs");
-    let kubeconfig = server.kubeconfig(server.addr(), &format!("token: {token}"));
-    std::fs::write(bench.path("account"), kubeconfig).expect("own directory");
-    let command_of = |object: &str| {
-        kubectl(&format!("get {object} --namespace jobs -o=jsonpath={{..containers[0].command[*]}}"))
-    };
-    // No pod runs here, so the URL names the account, and `job` replaces the application.
-    let pod = |command: &str, job: &str| {
-        let (options, _) = command.split_once(" -- ").expect("an application");
-        let mut pod = bench.program();
-        pod.env("LEASEHOLD_STORE", "k8s://jobs?kubeconfig=account");
-        pod.args(options.split(' ').skip(1)).args(["--", "sh", "-c", job]);
-        pod
-    };
-
-    let report = command_of("cronjob/report");
-    let run_report = || finish(&mut pod(&report, "echo $LEASEHOLD_PERIOD"));
-    let first = eventually(3 * SOON, "the Role applies", || Some(run_report()).filter(|ran| ran.code != 77));
-    let second = run_report();
-    assert!(first.code == 0 && !first.stdout.is_empty(), "{first:?}");
-    // It is skipped, unless midnight has passed.
-    assert!(second.code == 0 && second.stdout != first.stdout, "{second:?}");
-
-    let elect = command_of("deployment/scheduler");
-    assert!(leader.lines().any(|line| line == elect.trim()), "the page shows another command than {elect}");
-    let replicas = [0, 1, 2].map(|index| {
-        let port = Port::pick().expect("a port");
-        let command = elect.replace("0.0.0.0:9187", &port.addr().to_string());
-        let job = format!("echo {index} >>leaders; exec sleep 600");
-        (Proc::spawn(&mut pod(&command, &job)).expect("it starts"), port)
-    });
-    for term in 0..replicas.len() {
-        let leaders = eventually(SOON, "a replica takes over", || {
-            Some(bench.written("leaders")).filter(|leaders| leaders.lines().count() > term)
-        });
-        assert_eq!(leaders.lines().count(), term + 1, "one leads at a time: {leaders}");
-        let index: usize = leaders.lines().last().and_then(|line| line.parse().ok()).expect("a replica");
-        assert!(replicas[index].0.signal(rustix::process::Signal::TERM));
-    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A real Kubernetes API server on its own etcd, for tests. It has no controllers and no nodes.
+//! A real Kubernetes API server on its own etcd, for tests. It has no nodes, and controllers only on request.
 #![cfg(feature = "tls")]
 
 use std::io;
@@ -14,7 +14,7 @@ use crate::redis::StartError;
 use crate::tls::Pki;
 use crate::{Port, Proc, Scratch};
 
-/// The environment variable with the directory of kube-apiserver, kube-scheduler and kubectl.
+/// The environment variable with the directory of kube-apiserver, kube-controller-manager, kube-scheduler and kubectl.
 pub const KUBERNETES: &str = "LEASEHOLD_TEST_KUBERNETES";
 /// The administrator's token.
 pub const ADMIN_TOKEN: &str = "dummy";
@@ -131,6 +131,30 @@ impl KubeServer {
     /// One line of JSON for each request for Leases in the namespace [`AUDITED`], written before it is answered.
     pub fn audited(&self) -> String {
         self.dir.read("audit.log")
+    }
+
+    /// Starts the controllers of Deployments and disruption budgets.
+    ///
+    /// # Errors
+    /// If kube-controller-manager cannot be started.
+    pub fn controllers(&self) -> io::Result<Proc> {
+        spawn_logged(
+            self.programs.join("kube-controller-manager"),
+            &self.dir.join("controllers"),
+            |command| {
+                command.args([
+                    "--secure-port=0",
+                    "--leader-elect=false",
+                    "--controllers=deployment,replicaset,disruption",
+                ]);
+                command.arg("--kubeconfig").arg(self.admin());
+            },
+        )
+    }
+
+    /// The certificate of the authority that signed the server's.
+    pub fn ca(&self) -> PathBuf {
+        self.pki.ca()
     }
 
     /// Starts kube-scheduler as a client-go candidate for a Lease of 6 s, which it renews within 4 s or exits.
