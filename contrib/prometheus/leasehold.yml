@@ -2,7 +2,7 @@ groups:
   - name: leasehold
     rules:
       - alert: LeaseLost
-        expr: 'sum by (backend, cause) (increase(leasehold_lost_total[10m])) > 0'
+        expr: 'sum by (backend, cause) (increase(leasehold_lost_total[10m]) > 0 or leasehold_lost_total > 0 and ignoring (cause) (leasehold_hold_seconds_count == 1 unless leasehold_hold_seconds_sum == leasehold_hold_seconds_sum offset 10m))'
         for: 0s
         labels:
           severity: warning
@@ -26,7 +26,7 @@ groups:
           summary: 'Renewals on {{ $labels.backend }} complete with less than a second to spare.'
           description: 'The store or the holder''s machine is too slow for the ttl: use a longer one.'
       - alert: LeaseLimitReached
-        expr: 'sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m])) > 0'
+        expr: 'sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m]) > 0 or leasehold_deadline_overruns_total > 0 and ignoring (limit) (leasehold_hold_seconds_count == 1 unless leasehold_hold_seconds_sum == leasehold_hold_seconds_sum offset 10m))'
         for: 0s
         labels:
           severity: warning
@@ -42,15 +42,15 @@ groups:
           summary: 'A resource rejected a write with a stale fencing token ({{ $labels.site }}).'
           description: 'Nothing was damaged. A writer stalled, or kept working after a loss: find out which.'
       - alert: NoLeader
-        expr: 'sum by (election) (leasehold_leader_status) == 0'
+        expr: 'count by (namespace, election) (last_over_time(leasehold_leader_status[1h])) unless sum by (namespace, election) (leasehold_leader_status) > 0'
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: 'No candidate leads {{ $labels.election }}.'
-          description: 'Its work is not done. `leasehold inspect` shows who holds the name, `leasehold doctor` whether the store works.'
+          description: 'Its work is not done. Check that the candidates run. `leasehold inspect` shows who holds the name, `leasehold doctor` whether the store works.'
       - alert: LeaderFlapping
-        expr: 'sum by (election) (increase(leasehold_leader_transitions_total[10m])) >= 3'
+        expr: 'sum by (namespace, election) (increase(leasehold_leader_transitions_total[10m])) >= 3'
         for: 0s
         labels:
           severity: warning

@@ -13,7 +13,7 @@ struct Panel {
     legend: &'static str,
 }
 
-/// A rule, and a series by which it fires.
+/// An alerting rule. `contrib/prometheus/tests/alerts.yml` has its tests.
 struct Alert {
     name: &'static str,
     expr: &'static str,
@@ -22,8 +22,6 @@ struct Alert {
     severity: &'static str,
     summary: &'static str,
     advice: &'static str,
-    #[cfg_attr(not(test), allow(dead_code))]
-    fires_by: (&'static str, &'static str),
 }
 
 const fn panel(title: &'static str, unit: &'static str, legend: &'static str, expr: &'static str) -> Panel {
@@ -126,13 +124,13 @@ const PANELS: &[Panel] = &[
 const ALERTS: &[Alert] = &[
     Alert {
         name: "LeaseLost",
-        expr: "sum by (backend, cause) (increase(leasehold_lost_total[10m])) > 0",
+        // Short runs that replace one text file all report a count of 1. Their hold times tell them apart.
+        expr: "sum by (backend, cause) (increase(leasehold_lost_total[10m]) > 0 or leasehold_lost_total > 0 and ignoring (cause) (leasehold_hold_seconds_count == 1 unless leasehold_hold_seconds_sum == leasehold_hold_seconds_sum offset 10m))",
         lasting: "0s",
         severity: "warning",
         summary: "A lease on {{ $labels.backend }} was lost ({{ $labels.cause }}).",
         advice: "Its work was stopped and may be incomplete. The holder logged a `lost` event with the lease \
              name.",
-        fires_by: ("leasehold_lost_total{backend=\"redis\",cause=\"expired\"}", "0 0 1 1"),
     },
     Alert {
         name: "LeaseRenewalsFail",
@@ -141,7 +139,6 @@ const ALERTS: &[Alert] = &[
         severity: "warning",
         summary: "Renewals on {{ $labels.backend }} are failing repeatedly.",
         advice: "The lease is lost when its ttl expires. Check the store with `leasehold doctor`.",
-        fires_by: ("leasehold_renew_consecutive_failures{backend=\"redis\"}", "0 1 2 3"),
     },
     Alert {
         name: "LeaseMarginLow",
@@ -150,16 +147,14 @@ const ALERTS: &[Alert] = &[
         severity: "warning",
         summary: "Renewals on {{ $labels.backend }} complete with less than a second to spare.",
         advice: "The store or the holder's machine is too slow for the ttl: use a longer one.",
-        fires_by: ("leasehold_margin_seconds_bucket{backend=\"redis\",le=\"0.5\"}", "0 5 10 15"),
     },
     Alert {
         name: "LeaseLimitReached",
-        expr: "sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m])) > 0",
+        expr: "sum by (backend, limit) (increase(leasehold_deadline_overruns_total[10m]) > 0 or leasehold_deadline_overruns_total > 0 and ignoring (limit) (leasehold_hold_seconds_count == 1 unless leasehold_hold_seconds_sum == leasehold_hold_seconds_sum offset 10m))",
         lasting: "0s",
         severity: "warning",
         summary: "Work under a lease on {{ $labels.backend }} was stopped by its own limit ({{ $labels.limit }}).",
         advice: "It takes longer than planned, or hangs.",
-        fires_by: ("leasehold_deadline_overruns_total{backend=\"redis\",limit=\"max_hold\"}", "0 0 1 1"),
     },
     Alert {
         name: "LateWriteRefused",
@@ -168,26 +163,24 @@ const ALERTS: &[Alert] = &[
         severity: "warning",
         summary: "A resource rejected a write with a stale fencing token ({{ $labels.site }}).",
         advice: "Nothing was damaged. A writer stalled, or kept working after a loss: find out which.",
-        fires_by: ("leasehold_fencing_rejected_total{site=\"file\"}", "0 0 1 1"),
     },
     Alert {
         name: "NoLeader",
-        expr: "sum by (election) (leasehold_leader_status) == 0",
+        // A candidate that has exited reports nothing, so the election is remembered for an hour.
+        expr: "count by (namespace, election) (last_over_time(leasehold_leader_status[1h])) unless sum by (namespace, election) (leasehold_leader_status) > 0",
         // A hand-over after a crash takes a ttl.
         lasting: "2m",
         severity: "critical",
         summary: "No candidate leads {{ $labels.election }}.",
-        advice: "Its work is not done. `leasehold inspect` shows who holds the name, `leasehold doctor` whether the store works.",
-        fires_by: ("leasehold_leader_status{election=\"scheduler\"}", "1 0 0 0"),
+        advice: "Its work is not done. Check that the candidates run. `leasehold inspect` shows who holds the name, `leasehold doctor` whether the store works.",
     },
     Alert {
         name: "LeaderFlapping",
-        expr: "sum by (election) (increase(leasehold_leader_transitions_total[10m])) >= 3",
+        expr: "sum by (namespace, election) (increase(leasehold_leader_transitions_total[10m])) >= 3",
         lasting: "0s",
         severity: "warning",
         summary: "The leader of {{ $labels.election }} changed three times or more in ten minutes.",
         advice: "Leaders crash or lose their lease. Check the losses by cause, and the time left at renewal.",
-        fires_by: ("leasehold_leader_transitions_total{election=\"scheduler\"}", "0 1 2 3"),
     },
     Alert {
         name: "ClockOffset",
@@ -197,7 +190,6 @@ const ALERTS: &[Alert] = &[
         severity: "warning",
         summary: "The clocks of a holder and of its {{ $labels.backend }} server differ by more than a second.",
         advice: "A server whose clock is stepped forward ends leases early. Check time synchronisation on both machines.",
-        fires_by: ("leasehold_clock_offset_seconds{backend=\"redis\"}", "0 -5 -5 -5"),
     },
 ];
 
@@ -268,7 +260,9 @@ mod tests {
     fn every_metric_is_looked_at() {
         let names = |expr: &'static str| {
             let words = expr.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
-            words.filter(|word| word.starts_with("leasehold_")).map(|word| word.trim_end_matches("_bucket"))
+            words
+                .filter(|word| word.starts_with("leasehold_"))
+                .map(|word| ["_bucket", "_count", "_sum"].into_iter().fold(word, str::trim_end_matches))
         };
         let shown: Vec<&str> = PANELS.iter().flat_map(|panel| names(panel.expr)).collect();
         for metric in METRICS {
@@ -279,36 +273,15 @@ mod tests {
         }
     }
 
-    /// Asked of Prometheus itself: it takes the rules, and each fires by its series and not without it.
     #[test]
     fn every_alert_fires() {
-        leasehold_testkit::needs!(Prometheus);
-        let dir = tempfile::tempdir().expect("a directory");
-        let write = |name: &str, text: &str| std::fs::write(dir.path().join(name), text).expect("written");
-        write("rules.yml", &alerts());
-        let mut tests = String::from("rule_files: [rules.yml]\nevaluation_interval: 1m\ntests:\n");
-        for alert in ALERTS {
-            let (series, values) = alert.fires_by;
-            tests.push_str(&format!("  - interval: 1m\n    input_series:\n      - series: '{series}'\n        values: '{values}'\n"));
-            if series.contains("le=") {
-                // All others are in the last bucket.
-                tests.push_str(&format!(
-                    "      - series: '{}'\n        values: '{values}'\n",
-                    series.replace("0.5", "+Inf")
-                ));
-            }
-            let count = |at: &str, fires: u8| {
-                format!(
-                    "      - expr: 'count(ALERTS{{alertname=\"{}\"}}) or vector(0)'\n        eval_time: {at}\n        exp_samples: [{{labels: '{{}}', value: {fires}}}]\n",
-                    alert.name
-                )
-            };
-            tests.push_str(&format!("    promql_expr_test:\n{}{}", count("0m", 0), count("3m", 1)));
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../contrib/prometheus/tests/alerts.yml");
+        let tests = std::fs::read_to_string(path).expect(path);
+        for Alert { name, .. } in ALERTS {
+            assert!(tests.contains(&format!("alertname=\"{name}\"")), "no test expects {name}");
         }
-        write("tests.yml", &tests);
-        let checked =
-            Command::new("promtool").args(["test", "rules", "tests.yml"]).current_dir(dir.path()).output();
-        let checked = checked.expect("it runs");
-        assert!(checked.status.success(), "{checked:?}\n{tests}");
+        leasehold_testkit::needs!(Prometheus);
+        let checked = Command::new("promtool").args(["test", "rules", path]).output().expect("it runs");
+        assert!(checked.status.success(), "{checked:?}");
     }
 }
