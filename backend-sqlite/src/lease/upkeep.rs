@@ -26,6 +26,8 @@ const WINDOW: i64 = 1024;
 const SPARED: i64 = WINDOW / 4;
 /// Sightings noted, and deleted, in one pass.
 const SIGHTINGS_MAX: i64 = 64;
+/// Before a window is tried again. Renewals can use the connection meanwhile.
+const BUSY_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
 
 const OP: &str = "collect";
 const LOOK: &str = include_str!("../sql/collect_window.sql");
@@ -57,12 +59,21 @@ pub(crate) async fn pass(store: &Arc<Store>, file: &File, spared: i64) -> Result
     Ok(())
 }
 
-/// Walks over all names, and returns how many rows were deleted.
+/// Walks over all names, and returns how many rows were deleted. Unlike a pass, it waits for a busy file.
 pub(crate) async fn collect_all(store: &Arc<Store>) -> Result<u64, BackendError> {
     let file = store.file(OP).await?;
     let (mut next, mut total) = (Some(String::new()), 0);
     while let Some(after) = next {
-        let (deleted, last) = collect_window(store, &file, after, 0).await?;
+        let give_up = store.give_up(None);
+        let (deleted, last) = loop {
+            match collect_window(store, &file, after.clone(), 0).await {
+                Err(e) if e.is_retryable() && store.now() < give_up => {
+                    store.refuse_closed(OP)?;
+                    store.context.sleep(BUSY_PAUSE).await;
+                }
+                collected => break collected?,
+            }
+        };
         (next, total) = (last, total + deleted);
     }
     Ok(total)
