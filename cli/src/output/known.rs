@@ -78,6 +78,12 @@ pub(crate) const BROKEN_RULE: Diagnosis = Diagnosis::new(
     "The store breaks a rule of compare-and-swap, so a name can get two holders, or none.",
     "Check any proxy or cache in front of it, and report it to the backend's author; `leasehold conformance` tries more rules.",
 );
+pub(crate) const TWO_GRANTS: Diagnosis = Diagnosis::new(
+    "LH019",
+    Severity::Error,
+    "The store granted one name to several clients that asked at the same moment.",
+    "Do not keep leases there. Upgrade the server, and check that all connections reach the same data.",
+);
 pub(crate) const TTL: Diagnosis = Diagnosis::new(
     "LH020",
     Severity::Error,
@@ -102,6 +108,12 @@ pub(crate) const GROWN: Diagnosis = Diagnosis::new(
     "Many records have accumulated, as they do if names are used only once.",
     "Run `leasehold gc` regularly. Fenced values go only with `gc --forget NAME`, and finished periods with `reset-periods`.",
 );
+pub(crate) const NOT_RACED: Diagnosis = Diagnosis::new(
+    "LH024",
+    Severity::Note,
+    "Simultaneous requests could not be tried, so a store that grants a name twice would go unnoticed.",
+    "Remove the cause that the message names, and run `doctor` again.",
+);
 
 /// All of them, by id.
 pub(crate) fn all() -> Vec<&'static Diagnosis> {
@@ -109,7 +121,7 @@ pub(crate) fn all() -> Vec<&'static Diagnosis> {
         &CONFIG, &SCHEME, &DEMAND, &AWAY, &SILENT, &RIGHTS, &UNFIT, &CORRUPT, &OTHER, &LIST, &NO_TOKEN, &TTL,
         &TOO_SLOW, &SLOW, &GROWN,
     ];
-    all.push(&BROKEN_RULE);
+    all.extend([&BROKEN_RULE, &TWO_GRANTS, &NOT_RACED]);
     all.extend(leasehold::diagnoses());
     all.sort_by_key(|diagnosis| diagnosis.id);
     all

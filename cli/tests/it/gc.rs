@@ -25,13 +25,23 @@ fn a_high_water_mark_goes_only_on_request() {
 }
 
 #[test]
+fn gc_waits_for_a_busy_file_until_the_busy_timeout() {
+    let bench = Bench::new();
+    bench.assert_free("order");
+    let _writer = bench.lock_store();
+    let began = std::time::Instant::now();
+    let ran = bench.ran(&["gc", "--store", &format!("{}?busy_timeout=1s", bench.url())]);
+    assert!(ran.code == 69 && began.elapsed().as_secs() >= 1, "after {:?}: {ran:?}", began.elapsed());
+}
+
+#[test]
 fn doctor_reuses_its_names() {
     let bench = Bench::new();
     for _ in 0..3 {
         assert!(bench.ran(&["doctor"]).stdout.contains("round trips"));
     }
     let ran = bench.ran(&["gc"]);
-    assert!(ran.stdout.contains("removed: 5."), "{ran:?}");
+    assert!(ran.stdout.contains("removed: 9."), "{ran:?}");
 }
 
 #[test]

@@ -32,4 +32,20 @@ fn the_example_runs_jobs_and_passes_cases_of_the_suite() {
     let doctor = run(&["doctor"]);
     assert_eq!(doctor.code, 2, "{doctor:?}");
     assert!(doctor.stdout.contains("LH018 error: A create conflicts if the key exists."), "{doctor:?}");
+
+    // Now a create checks for its key again, but not atomically.
+    server.sql(
+        "DELETE FROM records WHERE encode(key, 'escape') ~ 'verify|doctor';
+         CREATE FUNCTION if_absent() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+             IF EXISTS (SELECT FROM records WHERE key = NEW.key) THEN RETURN NULL; END IF;
+             IF encode(NEW.key, 'escape') ~ 'race' THEN PERFORM pg_sleep(0.5); END IF;
+             RETURN NEW;
+         END $$;
+         CREATE TRIGGER if_absent BEFORE INSERT ON records FOR EACH ROW EXECUTE FUNCTION if_absent()",
+    );
+    let doctor = run(&["doctor"]);
+    assert!(
+        doctor.code == 2 && doctor.stdout.contains("LH019") && !doctor.stdout.contains("LH018"),
+        "{doctor:?}"
+    );
 }

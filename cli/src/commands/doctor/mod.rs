@@ -5,7 +5,8 @@
 //! 2. The store looks at its own settings ([`leasehold::Examine`]).
 //! 3. A name of the doctor's own is acquired, renewed and released a few times, and the round trips are compared with
 //!    what a ttl leaves time for ([`trips`]). Then its records are counted ([`growth`]).
-//! 4. Everything is shown at once: the verdict, the findings, and then what the store promises and what was measured.
+//! 4. Several clients ask for one name together, and only one may get it ([`race`]).
+//! 5. Everything is shown at once: the verdict, the findings, and then what the store promises and what was measured.
 //!
 //! The exit code is that of the worst finding: 0 for none and for notes, 1 for a warning, 2 for an error.
 //!
@@ -14,9 +15,11 @@
 //! * A probe's outcome is unknown: the client cleans up behind it, and the grant ends within the ttl of the probe.
 
 mod growth;
+mod race;
 mod survival;
 mod trips;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
@@ -31,6 +34,7 @@ use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::known;
 use crate::output::show::{millis, to_json_text};
 use crate::output::stdout::print;
+use race::Race;
 use trips::Trips;
 
 #[derive(Debug, Args)]
@@ -54,6 +58,7 @@ struct Examination {
     /// What it promises, a property a line; empty where it could not be reached.
     promises: Vec<String>,
     trips: Option<Trips>,
+    race: Option<Race>,
     findings: Vec<Finding>,
 }
 
@@ -72,8 +77,24 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
         match connected(&store, watchdog, target.op_timeout).await {
             Ok(client) => {
                 report.look(&client, watchdog, target.op_timeout, args.ttl).await;
-                crate::context::connect::finish(&client, watchdog, crate::context::connect::CLEAN_UP_LIMIT)
+                let mut clients = vec![client];
+                // Without round trips the cause has been reported already.
+                if report.trips.is_some() {
+                    let obstacle = add_rivals(&mut clients, &store, watchdog, target.op_timeout).await.err();
+                    let profile = clients[0].profile();
+                    let ttl = args.ttl.clamp(profile.ttl_min, profile.ttl_max);
+                    let race = Race::run(&clients, ttl, obstacle.map(|finding| finding.detail)).await;
+                    report.findings.extend(race.finding());
+                    report.race = Some(race);
+                }
+                for client in &clients {
+                    crate::context::connect::finish(
+                        client,
+                        watchdog,
+                        crate::context::connect::CLEAN_UP_LIMIT,
+                    )
                     .await;
+                }
             }
             Err(finding) => report.findings.push(finding),
         }
@@ -88,6 +109,24 @@ async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> 
         Some(Err(error)) => Err(refused(&error)),
         None => Err(silent("connect", op_timeout)),
     }
+}
+
+/// Connects further clients for the race, until one fails.
+async fn add_rivals(
+    clients: &mut Vec<LeaseClient>,
+    store: &Store,
+    watchdog: &Watchdog,
+    op_timeout: Duration,
+) -> Result<(), Finding> {
+    while clients.len() < race::CLIENTS {
+        let rival = match store.url.scheme() {
+            // Another connection could be another store.
+            "memory" => LeaseClient::with_backend(Arc::clone(clients[0].backend()), watchdog),
+            _ => connected(store, watchdog, op_timeout).await?,
+        };
+        clients.push(rival);
+    }
+    Ok(())
 }
 
 fn silent(what: &str, after: Duration) -> Finding {
@@ -207,6 +246,7 @@ impl Examination {
             "promises": self.promises,
             "slowest_ms": self.trips.as_ref().map(|trips| millis(trips.slowest())),
             "plan": self.trips.as_ref().and_then(Trips::plan_json),
+            "race": self.race.as_ref().map(Race::json),
             "findings": findings.collect::<Vec<_>>(),
             "code": ending.code(),
         })
@@ -248,6 +288,9 @@ impl Examination {
             if let Some(outage) = trips.outage_in_words() {
                 text.push_str(&format!("  outages: {outage}\n"));
             }
+        }
+        if let Some(race) = &self.race {
+            text.push_str(&format!("  race: {race}\n"));
         }
         shortened(&text)
     }
