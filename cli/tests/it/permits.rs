@@ -98,3 +98,21 @@ fn a_lock_that_is_named_like_a_slot_is_an_ordinary_one() {
         );
     }
 }
+
+#[test]
+fn more_permits_than_an_operator_allows_are_explained() {
+    let bench = Bench::new();
+    assert_eq!(bench.ran(&["limit", "pool", "2"]).code, 0);
+    let why = "limited to 2 by `leasehold limit`, which is less than --permits 3";
+    let job = ["--limit", "4", "--permits", "3", "pool", "true"];
+    let tried = bench.ran(&[&["run", "-n"][..], &job].concat());
+    assert!(tried.code == 75 && tried.stderr.contains(why), "{tried:?}");
+
+    let said = std::fs::File::create(bench.path("said")).expect("own directory");
+    let waiter = leasehold_testkit::Proc::spawn(bench.program().args(["run", "-q"]).args(job).stderr(said))
+        .expect("it starts");
+    assert!(bench.written("said").contains(why));
+    assert_eq!(bench.ran(&["limit", "pool", "3"]).code, 0);
+    assert_eq!(finish_started(waiter).code, 0);
+    assert_eq!(bench.written("said").lines().count(), 1);
+}

@@ -266,6 +266,7 @@ impl Wrapper<'_> {
             return Ok(lease);
         }
         let mut told = None;
+        let mut told_excess = None;
         let mut late = 0;
         loop {
             let lock = lock.clone().wait(wait.saturating_sub(waited + began.elapsed()));
@@ -274,6 +275,7 @@ impl Wrapper<'_> {
                 refusals.send_replace(seen.largest_ahead);
                 self.note_response();
                 former.inspect(|former| former.refused(seen));
+                self.warn_of_excess(seen, &mut told_excess);
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {
                     told = Some(holder);
@@ -317,6 +319,7 @@ impl Wrapper<'_> {
                     Some(limit) => format!("at its limit of {}", seen.limit.unwrap_or(limit)),
                     None => held_by(&seen),
                 };
+                let why = self.excess(&seen).unwrap_or(why);
                 self.busy(&if waited.is_zero() { why } else { format!("{why}; waited for {}", show(waited)) })
             }
             e @ (Error::Settings(_) | Error::Invalid(_)) => Failure::usage(e),

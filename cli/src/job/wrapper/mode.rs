@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use leasehold::{Error, LeaseClient, Lock, Period, PeriodWarning, Schedule, Settings, Zone};
+use leasehold::{Contention, Error, LeaseClient, Lock, Period, PeriodWarning, Schedule, Settings, Zone};
 use serde_json::json;
 
 use super::Wrapper;
@@ -58,6 +58,22 @@ impl Wrapper<'_> {
             None if self.args.mode.shared => lock.shared(),
             None => lock,
         }
+    }
+
+    /// Why no release can admit this run, if it needs more permits than an operator allows. A pause has its own message.
+    pub(super) fn excess(&self, seen: &Contention) -> Option<String> {
+        let permits = self.args.permits?;
+        let limit = seen.limit.filter(|limit| (1..permits).contains(limit))?;
+        Some(format!("limited to {limit} by `leasehold limit`, which is less than --permits {permits}"))
+    }
+
+    /// Warns once for each such limit. -q does not hide it, because only an operator can end this wait.
+    pub(super) fn warn_of_excess(&self, seen: &Contention, told: &mut Option<u32>) {
+        let Some(why) = self.excess(seen).filter(|_| *told != seen.limit) else { return };
+        *told = seen.limit;
+        let message = format!("{:?} is {why}; waiting until that limit is raised or reset", self.args.name);
+        let fields = json!({ "lease": self.args.name.as_str(), "message": message });
+        self.reporter.say(Weight::Error, "warning", fields, format_args!("warning: {message}"));
     }
 
     /// Takes the period from the start of the run, so that a slow connection does not move it into the next one.
