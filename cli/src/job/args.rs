@@ -162,6 +162,10 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "auto|FILE", help_heading = "Monitoring")]
     pub(crate) history: Option<PathBuf>,
 
+    /// Keep the lease until the command's background processes have ended too, instead of stopping them
+    #[arg(long, help_heading = "Stopping the command")]
+    pub(crate) wait_for_children: bool,
+
     /// Stop waiting, or stop the command, when leasehold's parent process exits
     #[arg(long, help_heading = "Stopping the command")]
     pub(crate) die_with_parent: bool,

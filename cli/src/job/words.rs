@@ -203,22 +203,37 @@ impl JobReporter<'_> {
         );
     }
 
-    /// The command has ended, and processes of it are left.
-    pub(crate) fn left_behind(self, step: LeftoverAction, count: i32, who: &str, plan: StopPlan) {
+    /// The command has ended, and processes of it are left. `is_unexpected`: it exited by itself, so nothing else shows
+    /// that work was cut off, and -q does not hide the message.
+    pub(crate) fn left_behind(
+        self,
+        step: LeftoverAction,
+        count: i32,
+        who: &str,
+        plan: StopPlan,
+        is_unexpected: bool,
+    ) {
         let first = signal_name(plan.signal.as_raw());
         let many = processes(count);
+        let warning = if is_unexpected { Weight::Error } else { Weight::Warning };
+        let advice = match step {
+            LeftoverAction::Stop if is_unexpected => {
+                ". To let background work finish, end the script with `wait`, or use --wait-for-children"
+            }
+            _ => "",
+        };
         let (weight, word, what) = match step {
             LeftoverAction::Read => {
                 (Weight::Detail, "read", "read a pipe, and may read to its end".to_owned())
             }
-            LeftoverAction::Stop => (Weight::Warning, "stop", format!("got {first}")),
-            LeftoverAction::Kill => (Weight::Warning, "kill", "did not end and got SIGKILL".to_owned()),
+            LeftoverAction::Stop => (warning, "stop", format!("got {first}")),
+            LeftoverAction::Kill => (warning, "kill", "did not end and got SIGKILL".to_owned()),
         };
         self.reporter.say(
             weight,
             "leftovers",
             json!({ "step": word, "processes": count, "who": who }),
-            format_args!("{many} that the command left behind {what}: {who}"),
+            format_args!("{many} that the command left behind {what}: {who}{advice}"),
         );
     }
 

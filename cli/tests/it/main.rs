@@ -4,6 +4,7 @@
 mod common;
 
 mod admin;
+mod children;
 mod codes;
 mod conformance;
 mod deadline;

@@ -228,3 +228,13 @@ fn settle(proc: &Proc) {
         (looks >= 10).then_some(())
     });
 }
+
+#[test]
+fn abort_reaches_the_command_and_the_lease_is_released() {
+    let bench = Bench::new();
+    let run = bench.start(&["j", "-c", "trap 'exit 9' ABRT; echo >up; while :; do sleep 0.02; done"]);
+    bench.written("up");
+    assert!(run.signal(Signal::ABORT));
+    assert_eq!(finish_started(run).code, 9);
+    bench.assert_free("j");
+}

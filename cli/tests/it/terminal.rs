@@ -812,3 +812,25 @@ fn a_suspended_shell_that_is_hung_up_leaves_the_terminal_to_the_outer_one() {
     eventually(SOON, "the job ends", || stat_of(front.pid).is_none_or(|now| now.state == 'Z').then_some(()));
     terminal.is_given_to(front.ppid);
 }
+
+#[test]
+fn a_wait_for_children_can_be_suspended_and_interrupted() {
+    let terminal = Terminal::new();
+    let job = "(while [ -e /proc/$$ ]; do sleep 0.02; done; exec sh -c 'echo $$ >pid; exec sleep 600') &";
+    std::fs::write(terminal.bench.path("job"), job).expect("own directory");
+    terminal.type_in("$L run --wait-for-children j sh job\n");
+    let child = terminal.pid("pid");
+    let [front, wrapper, guardian] = terminal.above(child);
+    dealt_with(guardian.pid);
+    dealt_with(wrapper.pid);
+    terminal.type_in("\x1a");
+    terminal.prompts(2);
+    state(child, &['T']);
+    terminal.type_in("fg\n");
+    terminal.is_given_to(front.pid);
+    state(child, &['S']);
+    terminal.type_in("\x03");
+    terminal.prompts(3);
+    terminal.assert_code(130);
+    terminal.bench.assert_free("j");
+}

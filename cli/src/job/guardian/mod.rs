@@ -10,7 +10,7 @@
 //!    timer: it needs nobody for that, neither store nor wrapper.
 //! 5. When the command has ended it tells the status. Of what is left of the tree, processes that read
 //!    a pipe get time to read to its end; the others get the first signal at once, and SIGKILL after a
-//!    moment. It ends when it has no child left.
+//!    moment. It ends when it has no child left. With `--wait-for-children`, steps 3 and 4 continue until then instead.
 //!
 //! What can go wrong, and where it is handled:
 //! * The wrapper dies: the socket closes, and the tree is killed at once.
@@ -64,6 +64,8 @@ pub(crate) const WORD: &str = "__guardian";
 pub(crate) const ON_TERMINAL: &str = "terminal";
 /// The word after it under `--json`.
 pub(crate) const IN_JSON: &str = "json";
+/// The word after it under `--wait-for-children`.
+pub(crate) const WITH_CHILDREN: &str = "children";
 /// The longest [`SETTLE`], while a leftover process has not had a processor.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 /// Between two looks at them.
@@ -80,6 +82,7 @@ pub(crate) fn main() -> ExitCode {
     let socket = rustix::stdio::stdin();
     let has = |wanted: &str| std::env::args_os().skip(2).any(|word| word == wanted);
     let served = Guardian::new(socket, has(ON_TERMINAL)).and_then(|mut guardian| {
+        guardian.waits_for_children = has(WITH_CHILDREN);
         let left = guardian.serve()?;
         guardian.tell(&Report::Done { left });
         // After the kill: stderr may block.
@@ -140,6 +143,7 @@ struct Guardian {
     caught: Signals,
     tree: Tree,
     on_terminal: bool,
+    waits_for_children: bool,
     times: Times,
     first: Signal,
     phase: Phase,
@@ -186,6 +190,7 @@ impl Guardian {
             caught,
             tree,
             on_terminal,
+            waits_for_children: false,
             times: NEVER,
             first: Signal::TERM,
             phase: Phase::Running,
@@ -286,8 +291,14 @@ impl Guardian {
     /// Hands a signal on: once, to the command alone, which may hand it on itself. Stop and continue concern all of its
     /// group, as from a terminal.
     fn forward(&self, number: i32) {
+        let Some(signal) = Signal::from_named_raw(number) else { return };
         // While it has not been reaped the number is its own.
-        let (Some(job), Some(signal)) = (self.job, Signal::from_named_raw(number)) else { return };
+        let Some(job) = self.job else {
+            if self.waits_for_children {
+                self.tree.forward_to_orphans(signal);
+            }
+            return;
+        };
         match signal {
             Signal::CONT => return self.continue_job(job),
             // On a terminal it leads a group only if it has made one.
@@ -369,6 +380,9 @@ impl Guardian {
             // Neither exited nor killed cannot be: stops are not asked for.
             None => Report::Exited { code: status.exit_status().unwrap_or(i32::from(u8::MAX)) },
         });
+        if self.waits_for_children {
+            return;
+        }
         let now = SystemClock.now();
         let soon = now + LEFTOVER_GRACE;
         match self.phase {
@@ -473,7 +487,7 @@ impl Guardian {
 
     /// The longest time between the first signal and SIGKILL, where the phase has none of its own.
     fn grace(&self) -> Duration {
-        if self.job.is_none() { LEFTOVER_GRACE } else { Duration::MAX }
+        if self.job.is_none() && !self.waits_for_children { LEFTOVER_GRACE } else { Duration::MAX }
     }
 
     /// Sleeps until an instruction, the end of a child, or the next time.
@@ -510,9 +524,9 @@ impl Guardian {
 /// defaults; what the caller ignored stays ignored, but for SIGCHLD, without which no child's end would be seen.
 fn catch_signals(on_terminal: bool) -> std::io::Result<Signals> {
     use signal_hook::consts::{
-        SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ,
+        SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ,
     };
-    let all = [SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ];
+    let all = [SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTSTP, SIGUSR1, SIGUSR2, SIGXFSZ];
     if on_terminal { Signals::catch_these(&all, &[]) } else { Signals::catch_these(&[], &all) }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use leasehold::{Clock, SystemClock};
+use rustix::process::Signal;
 
 use super::kin::Id;
 use super::proc::PipeEnd;
@@ -69,6 +70,20 @@ impl Tree {
             pipes.retain(|pipe| !written.contains(pipe));
         }
         !pipes.is_empty()
+    }
+
+    /// Sends a signal that was meant for the command to the processes that have lost their parent. Their own children get
+    /// only a stop or a continuation, as the command's would.
+    pub(crate) fn forward_to_orphans(&self, signal: Signal) {
+        let orphans = self.own_children();
+        for id in self.living(SystemClock.now() + HUNT_LIMIT) {
+            if orphans.contains(&id.pid) || matches!(signal, Signal::TSTP | Signal::CONT) {
+                let _ = self.send(id, signal);
+            }
+        }
+        if super::signals::asks_to_end(signal.as_raw()) {
+            self.continue_all();
+        }
     }
 
     /// Counts and names these processes. They must still be alive.

@@ -14,8 +14,8 @@ use tokio::io::Interest;
 use tokio::net::UnixStream;
 
 use super::deadline::{self, DeadlineFile};
-use crate::job::args::signal_name;
-use crate::job::guardian::{IN_JSON, ON_TERMINAL, WORD};
+use crate::job::args::{RunArgs, signal_name};
+use crate::job::guardian::{IN_JSON, ON_TERMINAL, WITH_CHILDREN, WORD};
 use crate::job::process::kin::{Claim, Kin};
 use crate::job::process::leftovers::Listing;
 use crate::job::process::tree::{Children, Tree};
@@ -60,7 +60,7 @@ impl GuardianHandle {
         token: Token,
         environment: &[(&str, Option<String>)],
         on_terminal: bool,
-        in_json: bool,
+        args: &RunArgs,
     ) -> std::io::Result<Self> {
         let (ours, theirs) =
             socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
@@ -68,7 +68,8 @@ impl GuardianHandle {
         // Not by its path: the file may have been replaced since.
         let mut command = Command::new("/proc/self/exe");
         command.arg0("leasehold").arg(WORD).stdin(Stdio::from(theirs));
-        command.args(on_terminal.then_some(ON_TERMINAL)).args(in_json.then_some(IN_JSON));
+        command.args(on_terminal.then_some(ON_TERMINAL)).args(args.json.then_some(IN_JSON));
+        command.args(args.wait_for_children.then_some(WITH_CHILDREN));
         let deadline = DeadlineFile::new(token)?;
         command.env(deadline::VAR, deadline.path());
         let mut mark = Vec::new();

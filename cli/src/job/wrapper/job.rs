@@ -58,7 +58,7 @@ impl Wrapper<'_> {
                 format_args!("the store took so long to grant {:?} that too little of it is left ({}): nothing was started", over.name, in_words(&over.state)),
             )
         })?;
-        let mut guardian = GuardianHandle::spawn(lease.token(), &self.environment(lease, store, spool), self.senses.front.is_some(), self.args.json).map_err(|e| {
+        let mut guardian = GuardianHandle::spawn(lease.token(), &self.environment(lease, store, spool), self.senses.front.is_some(), self.args).map_err(|e| {
             Failure::new(
                 Exit::Internal,
                 format_args!("the guardian process could not be started ({e}): nothing was started. Processes or descriptors may be exhausted (ulimit -u, ulimit -n)"),
@@ -87,8 +87,7 @@ impl Wrapper<'_> {
         self.progress.begin();
         lease.report_progress();
         let told = JobReporter { reporter: self.reporter, lease, idle_max: self.args.progress_every };
-        let supervisor =
-            Supervisor::new(lease, &context, plan, told, self.senses, guardian, self.args.on_revoke);
+        let supervisor = Supervisor::new(lease, &context, plan, told, self.senses, guardian, self.args);
         self.systemd.enter(Phase::Running);
         let outcome = supervisor.run(&argv(self.args), self.caller, self.progress.descriptor()).await;
         self.systemd.enter(Phase::Idle);

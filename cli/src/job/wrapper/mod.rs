@@ -6,6 +6,7 @@
 pub(super) mod acquire;
 mod admit;
 pub(crate) mod behind;
+mod children;
 pub(crate) mod deadline;
 pub(super) mod elect;
 mod finish;

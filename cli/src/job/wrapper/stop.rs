@@ -2,13 +2,18 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use signal_hook::consts::{SIGINT, SIGQUIT, SIGTERM};
+use signal_hook::consts::{SIGABRT, SIGINT, SIGQUIT, SIGTERM};
 
 static IS_REQUESTED: AtomicBool = AtomicBool::new(false);
 
-/// Notes a signal for the command. SIGHUP does not count, because daemons reload on it.
+/// SIGHUP does not count, because daemons reload on it.
+pub(super) fn is_requested_by(signal: i32) -> bool {
+    matches!(signal, SIGABRT | SIGINT | SIGQUIT | SIGTERM)
+}
+
+/// Notes a signal for the command.
 pub(super) fn note(signal: i32) {
-    if matches!(signal, SIGINT | SIGQUIT | SIGTERM) {
+    if is_requested_by(signal) {
         request();
     }
 }

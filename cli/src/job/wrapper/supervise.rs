@@ -21,16 +21,17 @@ use std::time::Duration;
 use leasehold::{BackendContext, BootTime, EndReason, Lease, LeaseState, RevokeRequested, Revokes};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal};
 
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
+use super::children::ChildWait;
 use super::handle::{GuardianHandle, TakenOver};
 use super::outcome::{JobEnd, Outcome};
 use super::pairs::{Heard, Pairs, Side};
 use super::plan::StopPlan;
 use super::stage::{Meaning, Overdue, Watch};
-use crate::job::args::{OnLost, OnRevoke};
+use crate::job::args::{OnLost, OnRevoke, RunArgs};
 use crate::job::process::caller::Caller;
 use crate::job::process::signals;
 use crate::job::protocol::{
@@ -66,6 +67,9 @@ pub(crate) struct Supervisor<'a> {
     is_given_back: bool,
     /// See [`Outcome::was_stopped`].
     was_stopped: bool,
+    waits_for_children: bool,
+    /// Under `--wait-for-children`, once the command has ended.
+    child_wait: Option<ChildWait>,
 }
 
 impl<'a> Supervisor<'a> {
@@ -76,7 +80,7 @@ impl<'a> Supervisor<'a> {
         told: JobReporter<'a>,
         senses: Senses<'a>,
         guardian: GuardianHandle,
-        on_revoke: Option<OnRevoke>,
+        args: &RunArgs,
     ) -> Self {
         let is_nested = std::env::var_os("LEASEHOLD_HELD").is_some();
         let watch = Watch::new(plan, lease.valid_until().unwrap_or(BootTime::ZERO), is_nested);
@@ -98,10 +102,12 @@ impl<'a> Supervisor<'a> {
             survived: 0,
             front_is_gone: false,
             announce_at,
-            on_revoke,
+            on_revoke: args.on_revoke,
             give_back_at: BootTime::MAX,
             is_given_back: false,
             was_stopped: false,
+            waits_for_children: args.wait_for_children,
+            child_wait: None,
         }
     }
 
@@ -302,16 +308,21 @@ impl<'a> Supervisor<'a> {
             }
             Report::TimeOver => self.time_over(),
             Report::Exited { code } => {
-                self.ended(JobEnd::Exited(u8::try_from(code).unwrap_or(u8::MAX)));
+                self.command_ended(JobEnd::Exited(u8::try_from(code).unwrap_or(u8::MAX)));
             }
             Report::Killed { signal } => {
                 // Whoever sent the signal, the command's last writes may still be under way.
                 self.lease.mark_cut_off();
-                self.ended(JobEnd::Killed(signal));
+                self.command_ended(JobEnd::Killed(signal));
             }
             Report::Left { step, count, who } => {
                 self.watch.reading(step, now);
-                self.told.left_behind(step, count, &who, self.plan);
+                if let Some(wait) = &mut self.child_wait {
+                    let signal =
+                        if matches!(step, LeftoverAction::Kill) { Signal::KILL } else { self.plan.signal };
+                    wait.note_stop(signal.as_raw());
+                }
+                self.left_behind(step, count, &who);
             }
             Report::Stopped { signal } => {
                 if let Some(front) = self.senses.front {
@@ -329,6 +340,33 @@ impl<'a> Supervisor<'a> {
             }
             Report::Done { .. } => {}
         }
+    }
+
+    fn left_behind(&self, step: LeftoverAction, count: i32, who: &str) {
+        let is_unexpected = matches!(self.watch.job(), Some(JobEnd::Exited(_)))
+            && !self.was_stopped
+            && self.watch.loss().is_none();
+        self.told.left_behind(step, count, who, self.plan, is_unexpected);
+    }
+
+    /// The command's first process has ended.
+    fn command_ended(&mut self, job: JobEnd) {
+        if !self.waits_for_children {
+            return self.ended(job);
+        }
+        self.child_wait = Some(ChildWait::after(job));
+        if let Some(front) = self.senses.front {
+            front.started(None);
+        }
+        if super::stop::is_requested() {
+            self.stop_children();
+        }
+    }
+
+    /// Forwarding the signal would not do: a shell's background processes ignore INT and QUIT.
+    fn stop_children(&mut self) {
+        let instruction = self.watch.stop(self.context.now());
+        self.guardian.instruct(instruction);
     }
 
     fn ended(&mut self, job: JobEnd) {
@@ -385,6 +423,16 @@ impl<'a> Supervisor<'a> {
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
             if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, at, self.context.now()) };
+        if let (Some(wait), Meaning::HandOn) = (&mut self.child_wait, meaning) {
+            if super::stop::is_requested_by(signal) {
+                wait.note_stop(signal);
+                return self.stop_children();
+            }
+            // The guardian reports only stops of the command.
+            if let (signal_hook::consts::SIGTSTP, Some(front)) = (signal, self.senses.front) {
+                front.stop(signal, None);
+            }
+        }
         // A command that was just being started may have missed it, and so has one that left the group.
         let has_it = reached && self.guardian.job().is_some_and(|job| !has_left_the_group(job));
         match meaning {
@@ -455,6 +503,12 @@ impl<'a> Supervisor<'a> {
     }
 
     fn done(mut self, left: i32) -> Outcome {
+        if let Some(wait) = self.child_wait {
+            if wait.was_stopped() {
+                self.lease.mark_cut_off();
+            }
+            self.ended(wait.end());
+        }
         self.guardian.dismiss();
         self.outcome(TakenOver { left: usize::try_from(left).unwrap_or(0), ..TakenOver::default() })
     }
@@ -507,7 +561,10 @@ impl<'a> Supervisor<'a> {
         match overdue {
             Overdue::Deaf if !is_lost => self.told.guardian_hung(self.watch.job().is_some()),
             Overdue::TimeOver | Overdue::Deaf
-                if self.watch.loss().is_none() && !self.parent_is_gone && !self.is_given_back =>
+                if self.watch.loss().is_none()
+                    && !self.parent_is_gone
+                    && !self.is_given_back
+                    && !self.child_wait.is_some_and(ChildWait::was_stopped) =>
             {
                 let state = if is_lost {
                     self.lease.state()
@@ -539,7 +596,7 @@ impl<'a> Supervisor<'a> {
         let TakenOver { killed, left, unknown, .. } = taken_over;
         let job = self.watch.job().unwrap_or(JobEnd::Unseen);
         if killed.count > 0 && matches!(job, JobEnd::Exited(_) | JobEnd::Killed(_)) {
-            self.told.left_behind(LeftoverAction::Kill, killed.count, &killed.who, self.plan);
+            self.left_behind(LeftoverAction::Kill, killed.count, &killed.who);
         }
         self.told.run_on(left, unknown);
         let (was_stopped, was_revoked) = (self.was_stopped, self.is_given_back);
