@@ -7,7 +7,7 @@ use leasehold::{
     ForceRelease, HoldMode, Holder, Holders, Inspection, LeaseClient, LeaseName, Released, Token,
 };
 
-use crate::context::admin::{admin, is_held_with, is_taken};
+use crate::context::admin::{admin, is_held_with, is_taken, unheld};
 use crate::context::connect::Target;
 use crate::context::timing::ask;
 use crate::context::values::{fingerprint, line, name, token};
@@ -88,7 +88,13 @@ async fn force_release(client: &LeaseClient, args: &ForceReleaseArgs) -> Result<
         return Ok(ending);
     }
     let (Released::Released, kept) = client.force_out(&meant, &by, &args.reason, args.keep_for).await? else {
-        return print(format!("That holder of {name:?} has left: nothing to do.\n"));
+        let seen = client.holders(name).await?;
+        let now = if seen.holders.is_empty() {
+            unheld(&seen, name)
+        } else {
+            format!("It is still {}.\n", state(&seen, name))
+        };
+        return print(format!("That holder of {name:?} has left. {now}"));
     };
     let kept =
         if kept.is_zero() { String::new() } else { format!("; its lease stays taken for {}", show(kept)) };
@@ -180,6 +186,12 @@ async fn force_grant(
     let now = leasehold::Clock::now(&leasehold::SystemClock);
     let mut request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), now);
     request.keep_for = args.keep_for;
+    let stale = |now: String| {
+        Failure::new(
+            Exit::Lost,
+            format_args!("{name:?} is no longer held with token {token}: {now}. Nothing changed"),
+        )
+    };
     match admin.force_release(&request).await? {
         Released::Released => {
             let kept = afterwards(args.keep_for);
@@ -188,17 +200,21 @@ async fn force_grant(
             }
             print(format!("Ended the grant of {name:?} with token {token}; {kept}.\n{FINDS_OUT}\n"))
         }
-        Released::AlreadyReleased => print(format!("Nobody holds {name:?}: nothing to do.\n")),
+        Released::AlreadyReleased => {
+            // Some stores give this answer for a name that is kept with another token.
+            let now = client.inspect(name).await?;
+            if is_taken(&now) {
+                return Err(stale(held(&now)));
+            }
+            print(unheld(&now.into(), name))
+        }
         Released::NotHeld { by } => {
             let now = match by {
                 Some(holder) => describe(&holder),
                 None if inspection.holders.is_empty() => held(inspection),
                 None => "it has another holder".to_owned(),
             };
-            Err(Failure::new(
-                Exit::Lost,
-                format_args!("{name:?} is no longer held with token {token}: {now}. Nothing changed"),
-            ))
+            Err(stale(now))
         }
     }
 }

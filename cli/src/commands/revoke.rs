@@ -9,6 +9,7 @@ use leasehold::{
     Token,
 };
 
+use crate::context::admin::unheld;
 use crate::context::connect::Target;
 use crate::context::values::{fingerprint, line, name, token};
 use crate::output::duration::{parse, show};
@@ -65,7 +66,7 @@ async fn revoke(
     holders.retain(|holder| args.holder.as_ref().is_none_or(|one| *one == holder.view.fingerprint));
     let by_holder = args.holder.as_ref().map(|fingerprint| format!("by #{fingerprint}"));
     let whom = match (holders.len(), by_holder.or(args.token.map(|token| format!("with token {token}")))) {
-        (0, None) => return print(format!("Nobody holds {name:?}: nothing to do.\n")),
+        (0, None) => return print(unheld(&seen, name)),
         (0, Some(how)) => {
             let now = state(&seen, name);
             let message = format!("{name:?} is not held {how}: {now}. Nothing was revoked");

@@ -2,6 +2,7 @@
 
 use leasehold::{Holders, Inspection, LeaseAdmin, LeaseClient, LeaseName, Token};
 
+use crate::output::duration::show;
 use crate::output::exit::Failure;
 use crate::output::report::write_line;
 
@@ -25,6 +26,19 @@ pub(crate) async fn holders(client: &LeaseClient, name: &LeaseName) -> Result<Ho
 
 pub(crate) fn is_taken(inspection: &Inspection) -> bool {
     inspection.holder().is_some() || inspection.free_in.is_some()
+}
+
+/// The report on a name without a holder. The name or its permits may be kept all the same.
+pub(crate) fn unheld(seen: &Holders, name: &LeaseName) -> String {
+    let Some((free_in, kept)) = seen.kept().filter_map(|lease| Some((lease.free_in?, &lease.name))).max()
+    else {
+        return format!("Nobody holds {name:?}: nothing to do.\n");
+    };
+    let what = if kept == name { "it".to_owned() } else { format!("{kept:?}") };
+    format!(
+        "Nobody holds {name:?}, but {what} stays taken for {}. `leasehold force-release` frees it, given its last holder's token.\n",
+        show(free_in)
+    )
 }
 
 /// A migration may have carried the lease into this store, which numbers it differently.
