@@ -28,7 +28,8 @@ fn hosts_with_the_crontab_succeed_once_a_day() {
     server.sql("CREATE ROLE jobs LOGIN PASSWORD 'secret'");
     std::fs::write(bench.path("password"), "secret\n").expect("own directory");
     let local = |text: &str| {
-        text.replace("@db.internal", &format!("@{}", server.addr()))
+        // The resolver reads 127.1 as 127.0.0.1, but leasehold takes it for the name of a remote host.
+        text.replace("@db.internal", &format!("@127.1:{}", server.port()))
             .replace("-h db.internal", &format!("-h 127.0.0.1 -p {}", server.port()))
             .replace("| psql ", &format!("| '{}' ", program("psql").display()))
             .replace("/etc/leasehold/password", &bench.path("password"))
@@ -44,6 +45,10 @@ fn hosts_with_the_crontab_succeed_once_a_day() {
     let setup = format!("'{PROGRAM}' init {}", local(after("leasehold init ")));
     let ran = finish(&mut bench.program_around(&["sh", "-c", &setup]));
     assert_eq!(ran.code, 0, "{ran:?}");
+
+    let by_default = local(after("LEASEHOLD_STORE=")).replace("sslmode=prefer&", "");
+    let ran = finish(host().env("LEASEHOLD_STORE", by_default));
+    assert!(ran.code == 78 && ran.stderr.contains("TLS"), "the host counts as remote: {ran:?}");
 
     // The first host to get the lease fails.
     let job = "mkdir tried 2>/dev/null && exit 3\necho $LEASEHOLD_PERIOD >>days\n";
