@@ -303,7 +303,9 @@ mod postgres {
         let server = server(options);
         // Sessions of others, which ask nothing.
         let others: Vec<TcpStream> = (0..7).map(|_| session(server.addr())).collect();
-        doctor(&bench, &url("postgres", server.addr()), &[]).assert("nearly full", "LH303", 1);
+        let found = doctor(&bench, &url("postgres", server.addr()), &[]);
+        // No connection is left for a second client.
+        assert!(found.ids == ["LH303", "LH024"] && found.ran.code == 1, "{found:?}");
         drop(others);
     }
 

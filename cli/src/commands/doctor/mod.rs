@@ -37,6 +37,9 @@ use crate::output::stdout::print;
 use race::Race;
 use trips::Trips;
 
+/// Findings of a server whose last connections the race must leave to its users.
+const NEARLY_FULL: [&str; 3] = ["LH210", "LH303", "LH704"];
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Exit codes: 0 no findings, or only notes; 1 a warning; 2 the store cannot grant leases or guarantee mutual exclusion."
@@ -80,10 +83,20 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
                 let mut clients = vec![client];
                 // Without round trips the cause has been reported already.
                 if report.trips.is_some() {
-                    let obstacle = add_rivals(&mut clients, &store, watchdog, target.op_timeout).await.err();
+                    let obstacle = match report
+                        .findings
+                        .iter()
+                        .any(|finding| NEARLY_FULL.contains(&finding.diagnosis.id))
+                    {
+                        true => Some("the server has few connections left".to_owned()),
+                        false => add_rivals(&mut clients, &store, watchdog, target.op_timeout)
+                            .await
+                            .err()
+                            .map(|finding| finding.detail),
+                    };
                     let profile = clients[0].profile();
                     let ttl = args.ttl.clamp(profile.ttl_min, profile.ttl_max);
-                    let race = Race::run(&clients, ttl, obstacle.map(|finding| finding.detail)).await;
+                    let race = Race::run(&clients, ttl, obstacle).await;
                     report.findings.extend(race.finding());
                     report.race = Some(race);
                 }
