@@ -47,10 +47,7 @@ impl<'a> Kubelet<'a> {
     pub(super) fn new(bench: &'a Bench, server: &'a KubeServer) -> std::io::Result<Self> {
         let token = server.kubectl(&["create", "token", "leasehold", "--namespace", "jobs"]);
         let kubeconfig = server.kubeconfig(server.addr(), &format!("token: {token}"));
-        std::fs::write(
-            bench.path("kubeconfig"),
-            kubeconfig.replace("user: test", "user: test, namespace: jobs"),
-        )?;
+        std::fs::write(bench.path("kubeconfig"), kubeconfig)?;
         std::fs::write(bench.path("token"), token)?;
         symlink(server.ca(), bench.path("ca.crt"))?;
         for (name, script) in PROGRAMS {
@@ -74,6 +71,8 @@ impl<'a> Kubelet<'a> {
             let value = match variable["valueFrom"]["fieldRef"]["fieldPath"].as_str() {
                 Some("status.podIP") => ip,
                 Some("metadata.namespace") => "jobs",
+                // Only a real pod has a namespace of its own.
+                _ if variable["value"] == "k8s://" => "k8s://jobs",
                 _ => text(&variable["value"]),
             };
             command.env(text(&variable["name"]), value);
