@@ -175,7 +175,7 @@ fn what_is_left_behind_is_named_when_it_is_ended() {
     let killed = ran.stderr.lines().find(|line| line.contains("got SIGKILL")).expect("told");
     assert!(killed.contains(&format!("sh ({deaf})")), "{killed}");
     let quiet = bench.ran(&["run", "-q", "j", "--", "sh", "-c", "setsid sleep 300 & exit 0"]);
-    assert_eq!((quiet.code, quiet.stderr.as_str()), (0, ""));
+    assert!(quiet.code == 0 && quiet.stderr.contains("use --wait-for-children"), "{quiet:?}");
     let machine = bench.ran(&["run", "--json", "j", "--", "sh", "-c", "setsid sleep 300 & exit 0"]);
     assert!(
         machine.stderr.contains("\"event\":\"leftovers\"") && machine.stderr.contains("\"step\":\"stop\"")
