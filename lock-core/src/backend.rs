@@ -31,6 +31,8 @@ pub use crate::kit::context::BackendContext;
 pub use crate::kit::reader_list::ReaderList;
 pub use crate::kit::record::{NoRecord, Record, Write};
 pub use crate::kit::semaphore::Semaphore;
+#[doc(hidden)]
+pub use crate::kit::store_timeouts::StoreTimeouts;
 pub use crate::kit::timers::Sleep;
 pub use crate::kit::wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
 pub use crate::kit::waiter::PollWaiter;

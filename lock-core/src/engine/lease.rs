@@ -12,7 +12,6 @@ use crate::engine::events;
 use crate::engine::pending::RELEASE_WAIT_MAX;
 use crate::engine::watchdog::step::{Event, Key};
 use crate::engine::watchdog::{IoTask, ReleaseTask};
-use crate::kit::request_timeout::RequestTimeout;
 use crate::types::sync::Arc;
 use crate::{
     BackendError, BootTime, Declared, Effect, EndReason, ErrorKind, LeaseClient, LeaseName, LeaseOver,
@@ -290,7 +289,7 @@ impl Lease {
         let mut sent = Sent::new(&self.cell, &self.client);
         let renewal = [Renewal::new(self.cell.claim(), self.cell.store_ttl(), sent_at)];
         let limit = from.since(sent_at).min(self.client.0.operation_timeout);
-        let timeout = RequestTimeout { start: sent_at, limit, latest: from };
+        let timeout = self.client.call_timeout(sent_at, limit, from);
         let call = self.client.0.backend.renew(&renewal);
         let answers = self.client.within(timeout, call).await;
         let answer = answers.and_then(|all| all.into_iter().next());

@@ -128,6 +128,7 @@ impl<'de> Deserialize<'de> for Settings {
             stop_margin: time(fields.stop_margin_ms),
             on_overrun: None,
             outage_limit: fields.outage_limit_ms.map(time),
+            outlasts_denials: false,
             holder: HolderInfo::new(fields.label, fields.meta).map_err(D::Error::custom)?,
         };
         settings.validate().map_err(D::Error::custom)?;

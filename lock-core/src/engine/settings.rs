@@ -40,6 +40,7 @@ pub struct Settings {
     pub(crate) stop_margin: Duration,
     pub(crate) on_overrun: Option<Overrun>,
     pub(crate) outage_limit: Option<Duration>,
+    pub(crate) outlasts_denials: bool,
     pub(crate) holder: HolderInfo,
 }
 
@@ -147,6 +148,7 @@ impl Settings {
             stop_margin: Duration::ZERO,
             on_overrun: None,
             outage_limit: None,
+            outlasts_denials: false,
             holder: HolderInfo::default(),
         }
     }
@@ -253,13 +255,22 @@ impl Settings {
     }
 
     /// How long a waiting acquire retries an unresponsive store, counted from the start of the first request that
-    /// fails. The acquire then fails with the store's error. By default it waits through every outage.
+    /// fails. The acquire then fails with the store's error. By default it waits through every outage. The limit also
+    /// shortens the minute for which a waiter retries denied requests.
     ///
     /// If that request ends more than 0.5 s after its own timeout, this process was paused, and the outage is
     /// counted from the request's end. Later pauses count as part of the outage.
     #[must_use]
     pub fn outage_limit(mut self, limit: Duration) -> Self {
         self.outage_limit = Some(limit);
+        self
+    }
+
+    /// Exempts denials from the outage limit. For the CLI, which also sets a limit only to report an outage.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn outlasting_denials(mut self) -> Self {
+        self.outlasts_denials = true;
         self
     }
 

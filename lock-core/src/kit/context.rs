@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::kit::request_timeout::{RequestTimeout, relayed, restart_at};
+use crate::kit::request_timeout::{RequestTimeout, queue_deadline, relayed, restart_at};
+use crate::kit::store_timeouts::StoreTimeouts;
 use crate::kit::timers::{Sleep, TimerHandle, timeout_at};
 use crate::types::fork::Origin;
 use crate::{BootTime, Clock, OwnerId};
@@ -20,6 +21,7 @@ pub struct BackendContext {
     pub(crate) io: tokio::runtime::Handle,
     pub(crate) may_create: bool,
     pub(crate) origin: Origin,
+    pub(crate) reported: Option<Arc<StoreTimeouts>>,
 }
 
 impl BackendContext {
@@ -85,6 +87,27 @@ impl BackendContext {
     /// Call it from the future that the client awaits. It has no effect from a spawned task.
     pub fn restart_timeouts(&self, at: BootTime) {
         restart_at(at);
+    }
+
+    /// Until when the current call may wait for a connection. `None` if no timeout of a client encloses it.
+    #[doc(hidden)]
+    pub fn queue_deadline(&self) -> Option<BootTime> {
+        queue_deadline()
+    }
+
+    /// Reports the store's own timeouts of a connection attempt and of a request, so that the CLI's default timeout does not
+    /// cut them short. A backend calls this before it connects.
+    pub fn report_timeouts(&self, connect: Duration, request: Duration) {
+        if let Some(reported) = &self.reported {
+            reported.add(connect, request);
+        }
+    }
+
+    /// A context whose backends [report](BackendContext::report_timeouts) to `reported`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting_to(self, reported: Option<Arc<StoreTimeouts>>) -> Self {
+        BackendContext { reported, ..self }
     }
 
     /// The output of `call`, whose [restarts](BackendContext::restart_timeouts) also go to `relay`. A spawned task can so

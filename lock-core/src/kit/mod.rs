@@ -14,6 +14,7 @@ pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod request_timeout;
 pub(crate) mod semaphore;
+pub(crate) mod store_timeouts;
 pub(crate) mod timers;
 pub(crate) mod wait_queue;
 pub(crate) mod waiter;

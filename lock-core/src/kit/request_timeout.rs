@@ -1,7 +1,8 @@
 //! Timeouts that cover one request of a call, however many it makes.
 //!
 //! A backend that sends several requests reports each one from within the call's future. The timeouts around that future
-//! see the report through a thread-local, so wrappers between them need not pass it on.
+//! see the report through a thread-local, so wrappers between them need not pass it on. Another one tells the backend how long
+//! the call may queue. `backend-common/src/call.rs` has the whole rule.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -11,7 +12,12 @@ use std::time::Duration;
 
 use crate::BootTime;
 
+/// A short limit would otherwise refuse bursts that a fast store absorbs.
+const QUEUE_MIN: Duration = Duration::from_secs(1);
+
 thread_local! {
+    /// The innermost timeout around the current poll.
+    static ENCLOSING: Cell<Option<RequestTimeout>> = const { Cell::new(None) };
     /// The latest report during the current poll.
     static REPORTED: Cell<BootTime> = const { Cell::new(BootTime::ZERO) };
 }
@@ -19,6 +25,25 @@ thread_local! {
 /// Makes the enclosing timeouts count from `at`, unless they started later.
 pub(crate) fn restart_at(at: BootTime) {
     REPORTED.set(REPORTED.get().max(at));
+}
+
+/// Until when the current call may wait for a connection. `None` if no timeout encloses it.
+pub(crate) fn queue_deadline() -> Option<BootTime> {
+    let RequestTimeout { start, limit, latest } = ENCLOSING.get()?;
+    let start = start.max(REPORTED.get());
+    let left = latest.since(start);
+    // Just before the timeout, because only the backend knows that nothing was sent. An end that cannot move must also leave
+    // time for the requests.
+    Some(start + (limit.min(left) / 20 * 19).min((left / 2).max(QUEUE_MIN)))
+}
+
+/// Restores the outer timeout, also after a backend's panic.
+struct Outer(Option<RequestTimeout>);
+
+impl Drop for Outer {
+    fn drop(&mut self) {
+        ENCLOSING.set(self.0);
+    }
 }
 
 /// The output of `call`, whose reports also go to `relay`.
@@ -74,7 +99,10 @@ impl RequestTimeout {
         let (mut sleep, mut end) = (pin!(None), BootTime::ZERO);
         poll_fn(|cx| {
             let outer = REPORTED.replace(BootTime::ZERO);
-            let polled = call.as_mut().poll(cx);
+            let polled = {
+                let _outer = Outer(ENCLOSING.replace(Some(*self)));
+                call.as_mut().poll(cx)
+            };
             self.start = self.start.max(REPORTED.get());
             restart_at(outer);
             if polled.is_ready() {

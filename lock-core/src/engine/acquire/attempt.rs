@@ -156,7 +156,7 @@ impl<'a> Pursuit<'a> {
         let mut attempting = Attempting {
             attempt: Some(Box::pin(async move { backend.acquire(&request).await })),
             // A grant that takes longer than its TTL is worthless.
-            timeout: RequestTimeout { start: sent_at, limit, latest: sent_at + self.settings.ttl },
+            timeout: client.call_timeout(sent_at, limit, sent_at + self.settings.ttl),
             pursuit: self,
         };
         let answer = attempting.answer().await;

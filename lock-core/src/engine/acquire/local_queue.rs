@@ -8,6 +8,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -15,12 +16,17 @@ use crate::engine::cell::LeaseCell;
 use crate::types::sync::{Mutex, lock};
 use crate::{BootTime, Contention, HolderInfo, HolderView, LeaseName};
 
+/// Until then, the tasks behind an unanswered attempt assume that it takes the name or finds it held.
+const STALLED_AFTER: Duration = Duration::from_millis(500);
+
 #[derive(Default)]
 pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
 
 struct LocalQueue {
     head: Arc<Semaphore>,
     members: usize,
+    /// The first attempt since the last grant or refusal.
+    asked_at: Option<BootTime>,
     /// The lease of the head, once it has one.
     holder: Option<(crate::types::sync::Arc<LeaseCell>, HolderInfo)>,
 }
@@ -53,6 +59,7 @@ impl LocalQueues {
         let queue = queues.entry(name.clone()).or_insert_with(|| LocalQueue {
             head: Arc::new(Semaphore::new(1)),
             members: 0,
+            asked_at: None,
             holder: None,
         });
         queue.members += 1;
@@ -67,6 +74,14 @@ impl LocalQueues {
         Some(Contention::new(Some(view), remaining))
     }
 
+    /// Whether the head's attempts have been failing, or waiting for an answer.
+    pub(crate) fn is_stalled(&self, name: &LeaseName, now: BootTime) -> bool {
+        lock(&self.0)
+            .get(name)
+            .and_then(|queue| queue.asked_at)
+            .is_some_and(|at| now.since(at) >= STALLED_AFTER)
+    }
+
     /// How many tasks of this client wait for `name`, or hold it after a wait.
     pub(crate) fn members(&self, name: &LeaseName) -> usize {
         lock(&self.0).get(name).map_or(0, |queue| queue.members)
@@ -79,13 +94,30 @@ impl LocalQueues {
 }
 
 impl Place {
+    /// Its task begins an attempt.
+    pub(crate) fn asks(&self, now: BootTime) {
+        if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
+            queue.asked_at.get_or_insert(now);
+        }
+    }
+
+    /// The store has answered that attempt.
+    pub(crate) fn answered(&self) {
+        if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
+            queue.asked_at = None;
+        }
+    }
+
     /// Hands the place to the lease that its task was granted.
     pub(crate) fn hold(self, cell: &crate::types::sync::Arc<LeaseCell>, info: &HolderInfo) {
         if crate::mutant!(LocalPlaceEndsAtGrant) {
             return;
         }
         let holder = (crate::types::sync::Arc::clone(cell), info.clone());
-        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| queue.holder.replace(holder));
+        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| {
+            queue.asked_at = None;
+            queue.holder.replace(holder)
+        });
         drop(earlier);
         cell.keep_place(self);
     }

@@ -53,6 +53,9 @@ impl<'a> Waiting<'a> {
         let now = wait.map_or(BootTime::ZERO, |_| client.now());
         let mut state = WaitState::new(now, wait, settings.outage_limit);
         state.patience = client.0.operation_timeout;
+        if settings.outlasts_denials {
+            state.denial_limit = DENIAL_MAX;
+        }
         Waiting { client, state, observer: None }
     }
 
@@ -207,7 +210,13 @@ impl<'a> Waiting<'a> {
         let mut event = Event::Start(role);
         loop {
             let now = if self.is_try() && route.is_none() { BootTime::ZERO } else { client.now() };
-            event = match self.state.step(event, now) {
+            let action = self.state.step(event, now);
+            match (&place, event, action) {
+                (Some(place), Event::Refused { .. }, _) => place.answered(),
+                (Some(place), _, Action::Attempt) => place.asks(now),
+                _ => {}
+            }
+            event = match action {
                 Action::Enter(_) if deadlock.is_some() => {
                     Event::AtHead { pause: None, has_just_waited: false }
                 }
@@ -219,6 +228,8 @@ impl<'a> Waiting<'a> {
                     place = self.enter(local, role, until).await;
                     match place {
                         Some(_) => at_head(client, local),
+                        // Nothing shows that the name is held, so this task asks for itself.
+                        None if client.0.queues.is_stalled(local, client.now()) => Event::Passed,
                         None => {
                             seen = client.0.queues.contention(local, client.now()).unwrap_or(seen);
                             Event::Done
@@ -231,8 +242,6 @@ impl<'a> Waiting<'a> {
                 }
                 Action::Subscribe(until) => match subscribe(client, &pursuit, gate, until).await {
                     Some(Ok(new)) => {
-                        // Until a refusal says more.
-                        seen = Contention::new(None, Some(FIRST_WAIT));
                         let is_blocked = new.is_blocked();
                         waiter = Some((pursuit.owner(), new));
                         Event::Subscribed { is_blocked }
@@ -248,6 +257,10 @@ impl<'a> Waiting<'a> {
                     let Some((_, waiter)) = &mut waiter else {
                         unreachable!("a wait follows a subscription")
                     };
+                    if matches!(event, Event::Subscribed { .. }) {
+                        // Until a refusal says more.
+                        seen = Contention::new(None, Some(FIRST_WAIT));
+                    }
                     let woken = gate.beside(pin!(client.by(until, waiter.wait(&seen)))).await;
                     woken.map_or(Event::Done, |()| Event::Woken { lag: waiter.lag() })
                 }
@@ -314,8 +327,10 @@ impl<'a> Waiting<'a> {
                         // The store does not know that this grant ends the wait.
                         leave(client, waiter).await;
                     }
-                    if let Some(place) = place.filter(|_| route.is_none()) {
-                        place.hold(&lease.cell, &settings.holder);
+                    match place {
+                        Some(place) if route.is_none() => place.hold(&lease.cell, &settings.holder),
+                        Some(place) => place.answered(),
+                        None => {}
                     }
                     return Ok(TryAcquire::Granted(lease));
                 }

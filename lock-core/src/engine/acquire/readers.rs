@@ -19,6 +19,7 @@ pub(crate) fn internal(client: &LeaseClient, settings: &Settings) -> Settings {
     Settings {
         ttl: settings.ttl.min(QueueEntry::TTL_MAX.max(client.profile().ttl_min)),
         outage_limit: settings.outage_limit,
+        outlasts_denials: settings.outlasts_denials,
         holder: settings.holder.clone(),
         ..Settings::new()
     }

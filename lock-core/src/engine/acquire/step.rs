@@ -20,7 +20,7 @@
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
 //! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. Denials count as one
-//!    for a minute, once the caller has had to wait.
+//!    for a minute at most, once the caller has had to wait.
 //! 6. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
 //! 7. **Other clients' steps** are no reason for a refusal, so they are waited out also after the deadline.
 //!
@@ -166,6 +166,8 @@ pub(super) struct WaitState {
     /// `None` for a try.
     until: Option<BootTime>,
     outage_limit: Option<Duration>,
+    /// For how long denials are retried.
+    pub(super) denial_limit: Duration,
     /// For how long after the deadline other clients' steps are waited out.
     pub(super) patience: Duration,
     /// The store's last response, the end of the last wait, or the start of the outage that followed.
@@ -211,6 +213,7 @@ impl WaitState {
             started: now,
             until,
             outage_limit,
+            denial_limit: outage_limit.map_or(DENIAL_MAX, |limit| limit.min(DENIAL_MAX)),
             patience: LeaseClient::OPERATION_TIMEOUT,
             answered: now,
             has_failed_since: false,
@@ -300,10 +303,16 @@ impl WaitState {
             {
                 Action::Wait(now + FIRST_WAIT)
             }
+            // The subscription was the one call that may end late.
+            (_, Event::Subscribed { .. })
+                if !is_first_round && now >= self.deadline() && self.acquire.hindered.is_none() =>
+            {
+                Action::TimeOut
+            }
             (action, Event::Denied { since }) => {
                 self.has_waited &= self.has_subscribed || !matches!(action, Action::Subscribe(_));
-                let is_outage = self.record_denial(now) < DENIAL_MAX && self.has_waited;
-                // The store responds, so the outage limit does not apply.
+                let is_outage = self.record_denial(now) < self.denial_limit && self.has_waited;
+                // The store responds, so denials have a limit of their own.
                 self.answered = now;
                 self.step(Event::Failed { is_outage, since }, now)
             }
@@ -573,7 +582,7 @@ mod tests {
     #[test]
     fn denials_are_an_outage_for_a_minute_once_the_store_has_answered() {
         expect(&mut attempting(Role::Lock, None), &[(1, DENIED, Fail)]);
-        let mut state = attempting(Role::Lock, Some(Duration::from_secs(2)));
+        let mut state = attempting(Role::Lock, None);
         state.until = Some(BootTime::MAX);
         let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(BootTime::MAX));
         expect(&mut state, &[waiting, (2, Woken { lag: None }, Attempt)]);
@@ -584,6 +593,24 @@ mod tests {
             expect(&mut state, &[(ms, Start(Role::Lock), Enter(BootTime::MAX)), (ms, HEAD, Attempt)]);
         }
         expect(&mut state, &[(160_000, DENIED, Fail)]);
+    }
+
+    #[test]
+    fn an_outage_limit_also_ends_denials() {
+        let mut state = attempting(Role::Lock, Some(Duration::from_secs(2)));
+        let waiting = (1, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(at(10_000)));
+        expect(&mut state, &[waiting, (3_000, Woken { lag: None }, Attempt)]);
+        assert!(matches!(state.step(DENIED, at(3_000)), BackOff(_)));
+        expect(&mut state, &[(3_025, Done, Attempt), (5_000, DENIED, Fail)]);
+    }
+
+    #[test]
+    fn no_attempt_follows_a_subscription_that_ends_after_the_deadline() {
+        let subscribing = (9_000, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        expect(
+            &mut attempting(Role::Lock, None),
+            &[subscribing, (11_000, Subscribed { is_blocked: true }, TimeOut)],
+        );
     }
 
     #[test]

@@ -47,6 +47,8 @@ pub(crate) struct ClientInner {
     pub(crate) group: u32,
     pub(crate) lanes: Arc<Lanes>,
     pub(crate) operation_timeout: Duration,
+    /// Whether the user gave that timeout, so that no answer restarts it.
+    is_timeout_given: bool,
     pub(crate) pending: Arc<PendingWrites>,
     /// None where the store's queue serves every waiter.
     pub(crate) handover: Option<Handover>,
@@ -67,7 +69,7 @@ pub(crate) struct ClientInner {
 }
 
 impl LeaseClient {
-    /// The default timeout of one store operation.
+    /// The default timeout of one store operation. It restarts with each slow answer that the operation gets.
     pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Creates a client for `backend`. `watchdog` renews its leases.
@@ -79,14 +81,33 @@ impl LeaseClient {
 
     /// As [`LeaseClient::new`], for a shared backend.
     pub fn with_backend(backend: Arc<dyn LeaseBackend>, watchdog: &Watchdog) -> Self {
-        Self::with_operation_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
+        Self::with_default_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
     }
 
-    /// As [`LeaseClient::with_backend`], with a custom timeout for each store operation.
+    /// As [`LeaseClient::with_backend`], with an upper bound for each store operation, however many requests it takes.
     pub fn with_operation_timeout(
         backend: Arc<dyn LeaseBackend>,
         watchdog: &Watchdog,
         timeout: Duration,
+    ) -> Self {
+        Self::build(backend, watchdog, timeout, true)
+    }
+
+    /// As [`LeaseClient::with_backend`], with `timeout` in place of [`LeaseClient::OPERATION_TIMEOUT`].
+    #[doc(hidden)]
+    pub fn with_default_timeout(
+        backend: Arc<dyn LeaseBackend>,
+        watchdog: &Watchdog,
+        timeout: Duration,
+    ) -> Self {
+        Self::build(backend, watchdog, timeout, false)
+    }
+
+    fn build(
+        backend: Arc<dyn LeaseBackend>,
+        watchdog: &Watchdog,
+        timeout: Duration,
+        is_timeout_given: bool,
     ) -> Self {
         #[cfg(leasehold_mutants)]
         let (backend, timeout) = crate::mutant::misled(backend, timeout);
@@ -100,6 +121,7 @@ impl LeaseClient {
             group,
             lanes,
             operation_timeout: timeout,
+            is_timeout_given,
             pending,
             handover,
             queues: Arc::default(),
@@ -117,7 +139,8 @@ impl LeaseClient {
     /// A client of a wrapper around this client's backend. This client's shutdown waits for its clean-ups too.
     pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>) -> Self {
         let round_trip = self.round_trip();
-        let mut client = Self::with_operation_timeout(wrapper, &self.0.watchdog, self.wrapper_timeout());
+        let mut client =
+            Self::build(wrapper, &self.0.watchdog, self.wrapper_timeout(), self.0.is_timeout_given);
         if let Some(inner) = Arc::get_mut(&mut client.0) {
             inner.pending = Arc::clone(&self.0.pending);
         }

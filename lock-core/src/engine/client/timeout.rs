@@ -13,6 +13,17 @@ use crate::{BackendError, BootTime, Effect, ErrorKind, LeaseClient};
 const PAUSE_MIN: Duration = Duration::from_millis(500);
 
 impl LeaseClient {
+    /// The timeout of one store operation.
+    pub fn operation_timeout(&self) -> Duration {
+        self.0.operation_timeout
+    }
+
+    /// The timeout of a call whose answer is worthless after `latest`.
+    pub(crate) fn call_timeout(&self, start: BootTime, limit: Duration, latest: BootTime) -> RequestTimeout {
+        let latest = if self.0.is_timeout_given { latest.min(start + limit) } else { latest };
+        RequestTimeout { start, limit, latest }
+    }
+
     /// The future's output, or none when `until` came first. An inherited client does not poll it.
     pub(crate) async fn by<F: Future>(&self, until: BootTime, future: F) -> Option<F::Output> {
         if self.is_inherited() {
@@ -52,7 +63,7 @@ impl LeaseClient {
     ) -> Result<T, BackendError> {
         self.refuse_inherited(op)?;
         let timeout = self.0.operation_timeout;
-        let result = self.within(RequestTimeout::new(now, timeout), call).await;
+        let result = self.within(self.call_timeout(now, timeout, BootTime::MAX), call).await;
         let result = result.unwrap_or_else(|| Err(self.timeout(op, effect, timeout)));
         result.map_err(|error| self.timed(error, now, timeout))
     }
@@ -68,7 +79,7 @@ impl LeaseClient {
             if self.0.backend.facets().observe.is_some() { 1 } else { names.div_ceil(CONCURRENT_MAX).max(1) };
         let timeout = self.0.operation_timeout.saturating_mul(rounds as u32);
         let now = self.now();
-        self.within(RequestTimeout::new(now, timeout), call)
+        self.within(self.call_timeout(now, timeout, BootTime::MAX), call)
             .await
             .unwrap_or_else(|| Err(self.timeout("inspect", Effect::None, timeout)))
             .map_err(|error| self.timed(error, now, timeout))

@@ -164,6 +164,7 @@ impl Watchdog {
             timers: self.timers(),
             io: self.0.io.clone(),
             may_create: true,
+            reported: None,
             origin: self.0.shared.origin,
         }
     }
