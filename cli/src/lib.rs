@@ -188,6 +188,9 @@ fn dispatch(cli: Cli, behind: Option<Behind>) -> Result<Ending, Failure> {
         config::CONFIG_FLAG.get_or_init(|| file);
     }
     config::ONLY_READS.get_or_init(|| only_reads(&cli.command));
+    if cli.is_timeout_given {
+        context::connect::GIVEN_TIMEOUT.get_or_init(|| cli.op_timeout);
+    }
     let target = Target {
         store: cli.store.as_deref(),
         op_timeout: cli.op_timeout,

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::backend::StoreTimeouts;
 use leasehold_core::migrate::{safeguard_after, with_min_epoch};
 use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBackend, LeaseClient, Watchdog};
 
@@ -48,6 +49,7 @@ pub struct Registry {
     demands: Vec<Demand>,
     /// Set if clients only read.
     on_absent: Option<fn(&StoreUrl)>,
+    reported: Option<Arc<StoreTimeouts>>,
 }
 
 /// Collects factories.
@@ -60,7 +62,12 @@ pub struct RegistryBuilder {
 
 impl Default for Registry {
     fn default() -> Self {
-        Registry { factories: Arc::new(Registry::builder().factories), demands: Vec::new(), on_absent: None }
+        Registry {
+            factories: Arc::new(Registry::builder().factories),
+            demands: Vec::new(),
+            on_absent: None,
+            reported: None,
+        }
     }
 }
 
@@ -97,6 +104,13 @@ impl Registry {
     #[must_use]
     pub fn for_reading(self, on_absent: fn(&StoreUrl)) -> Self {
         Registry { on_absent: Some(on_absent), ..self }
+    }
+
+    /// A registry whose stores [report their timeouts](BackendContext::report_timeouts) to `reported`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting_to(self, reported: Arc<StoreTimeouts>) -> Self {
+        Registry { reported: Some(reported), ..self }
     }
 
     /// The registered schemes, sorted.
@@ -172,7 +186,7 @@ impl Registry {
         limit: Duration,
         mut should_retry: impl FnMut(&BackendError) -> bool + Send,
     ) -> Result<Arc<dyn LeaseBackend>, ConnectError> {
-        let context = watchdog.context();
+        let context = watchdog.context().reporting_to(self.reported.clone());
         let began = context.now();
         loop {
             let attempt = async {
@@ -316,9 +330,12 @@ impl RegistryBuilder {
     pub fn build(self) -> Result<Registry, RegistryError> {
         match self.error {
             Some(error) => Err(error),
-            None => {
-                Ok(Registry { factories: Arc::new(self.factories), demands: Vec::new(), on_absent: None })
-            }
+            None => Ok(Registry {
+                factories: Arc::new(self.factories),
+                demands: Vec::new(),
+                on_absent: None,
+                reported: None,
+            }),
         }
     }
 }

@@ -1,11 +1,12 @@
 //! From a chosen store to a client, within the operation timeout.
 
-use std::sync::Arc;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use leasehold::{
-    BackendContext, ConnectError, LeaseBackend, LeaseClient, StoreUrl, Watchdog, is_seconds_by_size,
-};
+use leasehold::backend::StoreTimeouts;
+use leasehold::{BackendContext, BootTime, ConnectError, LeaseClient, StoreUrl, Watchdog};
 
 use crate::context::config::{Store, Surroundings, only_reads};
 use crate::context::registry::registry;
@@ -84,8 +85,13 @@ pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Dur
     left == Some(0) && context.now() < until
 }
 
-/// The longest timeout that a store takes.
-const GIVEN_MAX: Duration = Duration::from_secs(60);
+/// The value of `--op-timeout`, if the user gave it.
+pub(crate) static GIVEN_TIMEOUT: OnceLock<Duration> = OnceLock::new();
+
+/// Whether `op_timeout` is an upper bound. Any other timeout restarts with slow answers, and yields to the store's own.
+pub(crate) fn is_given(op_timeout: Duration) -> bool {
+    GIVEN_TIMEOUT.get() == Some(&op_timeout)
+}
 
 /// What to do when nothing listens at the store's address, or the server is full. Timeouts and failed name look-ups are
 /// always retried.
@@ -105,61 +111,71 @@ pub(crate) async fn client(
     op_timeout: Duration,
     patience: Patience,
 ) -> Result<LeaseClient, Failure> {
-    let limit = op_timeout.max(given_timeout(store, &["connect_timeout", "connectTimeout", "loginTimeout"]));
-    let op_timeout_of_calls = op_timeout.max(given_timeout(store, &["op_timeout"]));
-    match backend(store.url_within(op_timeout), watchdog, limit, patience).await {
-        Some(Ok(backend)) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout_of_calls)),
+    match open(store, watchdog, op_timeout, patience).await {
+        Ok(Ok(client)) => Ok(client),
         // Credentials that have never worked are a mistake, not an outage.
-        Some(Err(ConnectError::Backend(e))) => Err(Failure {
+        Ok(Err(ConnectError::Backend(e))) => Err(Failure {
             is_outage: e.is_retryable(),
             ..Failure::of_store(&e, format_args!("{}: {e}", store.url))
         }),
-        Some(Err(e)) => Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url))),
-        None => Err(Failure { is_outage: true, ..silent(store, limit) }),
+        Ok(Err(e)) => Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url))),
+        Err(limit) => Err(Failure { is_outage: true, ..silent(store, limit) }),
     }
 }
 
-/// Connects within `limit`. None if no attempt has ended by then.
-pub(crate) async fn backend(
-    url: StoreUrl,
+/// As [`client`], with the store's own error. The outer error is the timeout within which no attempt has ended.
+pub(crate) async fn open(
+    store: &Store,
     watchdog: &Watchdog,
-    limit: Duration,
+    op_timeout: Duration,
     patience: Patience,
-) -> Option<Result<Arc<dyn LeaseBackend>, ConnectError>> {
-    let mut last = None;
-    let registry = if only_reads() { &registry().clone().for_reading(warn_absent) } else { registry() };
-    let connecting = registry.connect_retrying(url, watchdog, limit, |e| {
-        last = Some(e.clone());
-        patience == Patience::Retry || !(e.is_refused_connection() || e.is_connection_limit())
-    });
+) -> Result<Result<LeaseClient, ConnectError>, Duration> {
+    let (reported, is_given, mut last) = (Arc::<StoreTimeouts>::default(), is_given(op_timeout), None);
+    let registry = registry().clone().reporting_to(Arc::clone(&reported));
+    let registry = if only_reads() { registry.for_reading(warn_absent) } else { registry };
+    let limit = || if is_given { op_timeout } else { op_timeout.max(reported.connect()) };
+    let context = watchdog.context();
+    let began = context.now();
+    let connecting =
+        Box::pin(registry.connect_retrying(store.url_within(op_timeout), watchdog, Duration::MAX, |e| {
+            last = Some(e.clone());
+            let is_final =
+                patience == Patience::None && (e.is_refused_connection() || e.is_connection_limit());
+            !is_final && context.now() < began + limit()
+        }));
+    let connected = match is_given {
+        true => context.timeout(op_timeout, connecting).await,
+        false => until_silent(&context, limit, connecting).await,
+    };
     // The last error says more than the silence since.
-    watchdog.context().request_timeout(limit, connecting).await.or_else(|| last.map(|e| Err(e.into())))
+    let connected = connected.or_else(|| last.map(|e| Err(e.into()))).ok_or_else(limit)?;
+    Ok(connected.map(|backend| match is_given {
+        true => LeaseClient::with_operation_timeout(backend, watchdog, op_timeout),
+        false => LeaseClient::with_default_timeout(backend, watchdog, op_timeout.max(reported.request())),
+    }))
+}
+
+/// As [`BackendContext::request_timeout`], with a limit that the store can raise while it connects.
+async fn until_silent<F: Future>(
+    context: &BackendContext,
+    limit: impl Fn() -> Duration,
+    connecting: F,
+) -> Option<F::Output> {
+    let heard_ns = AtomicU64::new(context.now().as_nanos());
+    let hear = |at: BootTime| _ = heard_ns.fetch_max(at.as_nanos(), Ordering::Relaxed);
+    let end = || BootTime::from_nanos(heard_ns.load(Ordering::Relaxed)) + limit();
+    let mut connecting = pin!(context.relay_restarts(connecting, hear));
+    loop {
+        let until = end();
+        let output = context.timeout_at(until, &mut connecting).await;
+        if output.is_some() || end() <= until {
+            return output;
+        }
+    }
 }
 
 fn warn_absent(url: &StoreUrl) {
     write_line(&format!("leasehold: {url} has not been used as a store yet, and reads as empty"));
-}
-
-/// The longest of these timeouts that the URL sets: the program's own limit must not cut it short. The store refuses a
-/// bad value.
-pub(crate) fn given_timeout(store: &Store, names: &[&str]) -> Duration {
-    let is_postgres = store.url.scheme().starts_with("postgres");
-    let is_mysql = ["mysql", "mariadb"].iter().any(|scheme| store.url.scheme().starts_with(*scheme));
-    let is_seconds = |name: &str, number: u64| {
-        name != "op_timeout" && (is_postgres || (is_mysql && is_seconds_by_size(number as f64)))
-    };
-    let given = store.url.params().iter().filter(|(name, _)| {
-        // Go's name for it.
-        names.contains(&if is_mysql && name == "timeout" { "connectTimeout" } else { name.as_str() })
-    });
-    let times = given.filter_map(|(name, value)| match value.parse() {
-        // Zero is no limit, as in libpq. Under another client's name, it leaves MySQL's default.
-        Ok(0) if is_seconds(name, 0) && (is_postgres || name == "connect_timeout") => Some(GIVEN_MAX),
-        Ok(seconds) if is_seconds(name, seconds) => Some(Duration::from_secs(seconds)),
-        Ok(ms) => Some(Duration::from_millis(ms)),
-        Err(_) => crate::output::duration::parse(value).ok(),
-    });
-    times.max().unwrap_or_default().min(GIVEN_MAX)
 }
 
 fn silent(store: &Store, op_timeout: Duration) -> Failure {
@@ -171,40 +187,4 @@ fn silent(store: &Store, op_timeout: Duration) -> Failure {
             store.url
         ),
     )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_timeout_in_the_url_is_read_as_its_store_reads_it() {
-        for (scheme, query, ms) in [
-            ("postgres", "connect_timeout=10", 10_000),
-            ("postgresql", "connectTimeout=10&loginTimeout=20", 20_000),
-            ("postgres", "connect_timeout=250ms", 250),
-            ("postgres", "connect_timeout=0", 60_000),
-            ("postgres", "connect_timeout=100", 60_000),
-            ("postgres", "op_timeout=250", 250),
-            ("mysql", "connect_timeout=10", 10_000),
-            ("mysql", "connect_timeout=99", 60_000),
-            ("mysql", "connect_timeout=100", 100),
-            ("mysql", "connect_timeout=0", 60_000),
-            ("mysql", "connectTimeout=30", 30_000),
-            ("mariadb", "connectTimeout=30000", 30_000),
-            ("mysql", "connectTimeout=0", 0),
-            ("mysql", "timeout=30s", 30_000),
-            ("mysql", "op_timeout=50", 50),
-            ("redis", "connect_timeout=50", 50),
-            ("redis", "connect_timeout=0", 0),
-            ("redis", "connect_timeout=2m", 60_000),
-            ("redis", "connect_timeout=soon", 0),
-            ("redis", "timeout=30s", 0),
-        ] {
-            let text = format!("{scheme}://h/0?{query}");
-            let store = Store { url: text.parse().expect("legal"), text, name: None, from_variable: false };
-            let names = ["connect_timeout", "connectTimeout", "loginTimeout", "op_timeout"];
-            assert_eq!(given_timeout(&store, &names), Duration::from_millis(ms), "{}", store.text);
-        }
-    }
 }

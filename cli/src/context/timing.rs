@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold::{BackendContext, LeaseClient, LeaseName};
 
 use crate::context::config::Store;
-use crate::context::connect::{Target, given_timeout, with_client};
+use crate::context::connect::{Target, is_given, with_client};
 use crate::output::duration::show;
 use crate::output::exit::{Ending, Exit, Failure};
 
@@ -22,17 +22,20 @@ pub(crate) fn ask(
     ask_store(&target.resolve()?, target.op_timeout, async |client, _| work(client).await)
 }
 
-/// Runs a command of a few requests, and fails if one takes longer than the operation timeout.
+/// Runs a command of a few requests, and fails if one takes longer than the operation timeout. An explicit `--op-timeout`
+/// limits all of them together.
 pub(crate) fn ask_store(
     store: &Store,
     op_timeout: Duration,
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
     with_client(store, op_timeout, async |client, context| {
-        context
-            .request_timeout(op_timeout, work(client, context))
-            .await
-            .ok_or_else(|| silent(store, op_timeout))?
+        let (op_timeout, work) = (client.operation_timeout(), work(client, context));
+        let ended = match is_given(op_timeout) {
+            true => context.timeout(op_timeout, work).await,
+            false => context.request_timeout(op_timeout, work).await,
+        };
+        ended.ok_or_else(|| silent(store, op_timeout))?
     })
 }
 
@@ -62,7 +65,7 @@ pub(crate) fn scan_store(
                 failure
             })?;
         }
-        let op_timeout = op_timeout.max(given_timeout(store, &["op_timeout"]));
+        let op_timeout = client.operation_timeout();
         tokio::select! {
             biased;
             ended = work => ended,

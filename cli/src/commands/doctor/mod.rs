@@ -24,7 +24,7 @@ use leasehold::{ConnectError, ErrorKind, Finding, LeaseClient, Page, Severity, W
 use serde_json::{Value, json};
 
 use crate::context::config::Store;
-use crate::context::connect::{Patience, Target, backend, block_on};
+use crate::context::connect::{Patience, Target, block_on, open};
 use crate::output::duration::{parse_positive, show};
 use crate::output::excerpt::shortened;
 use crate::output::exit::{Ending, Exit, Failure};
@@ -83,10 +83,10 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
 }
 
 async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {
-    match backend(store.url_within(op_timeout), watchdog, op_timeout, Patience::None).await {
-        Some(Ok(backend)) => Ok(LeaseClient::with_operation_timeout(backend, watchdog, op_timeout)),
-        Some(Err(error)) => Err(refused(&error)),
-        None => Err(silent("connect", op_timeout)),
+    match open(store, watchdog, op_timeout, Patience::None).await {
+        Ok(Ok(client)) => Ok(client),
+        Ok(Err(error)) => Err(refused(&error)),
+        Err(limit) => Err(silent("connect", limit)),
     }
 }
 

@@ -12,7 +12,7 @@ use super::Wrapper;
 use super::behind::FrontSays;
 use super::systemd::Phase;
 use crate::context::config::Store;
-use crate::context::connect::Patience;
+use crate::context::connect::{Patience, is_given};
 use crate::job::args::RunArgs;
 use crate::job::process::{signals, tree};
 use crate::output::duration::show;
@@ -31,6 +31,9 @@ pub(crate) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
         Settings::new().ttl(args.ttl).min_hold(args.min_hold).lock_delay(args.lock_delay).holder(info);
     // A longer outage is reported, and `when_admitted` decides whether the wait continues.
     settings = settings.outage_limit(op_timeout);
+    if !is_given(op_timeout) || super::admit::waits_through_outages(args, op_timeout) {
+        settings = settings.outlasting_denials();
+    }
     if let Some(every) = super::progress::limit(args) {
         settings = settings.progress_every(every);
     }

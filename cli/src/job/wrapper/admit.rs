@@ -8,8 +8,14 @@ use serde_json::json;
 use super::Wrapper;
 use super::systemd::Phase;
 use crate::context::outage::Outage;
+use crate::job::args::RunArgs;
 use crate::output::exit::Failure;
 use crate::output::report::Weight;
+
+/// Whether an outage may take the whole wait, from the first connection on.
+pub(super) fn waits_through_outages(args: &RunArgs, op_timeout: Duration) -> bool {
+    args.is_election || args.wait.is_some_and(|wait| wait > op_timeout)
+}
 
 impl Wrapper<'_> {
     /// Repeats `step` with backoff while waiting can help. `waited` is the part of `--wait` that such tries have used.
@@ -62,9 +68,8 @@ impl Wrapper<'_> {
         !self.is_timeout_given && self.reached_at().is_some() && outage.is_outlasted(failure)
     }
 
-    /// Whether an outage may take the whole wait, from the first connection on.
     pub(super) fn waits_through_outages(&self) -> bool {
-        self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.op_timeout)
+        waits_through_outages(self.args, self.op_timeout)
     }
 
     /// The store has refused or granted the name.
