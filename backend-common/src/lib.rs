@@ -54,6 +54,8 @@
 //! * Two crypto providers in one program: [`net::crypto_provider`] selects one, and installs no process-wide default.
 
 mod answer;
+#[doc(hidden)]
+pub mod call;
 mod cluster;
 #[doc(hidden)]
 pub mod combine;
@@ -96,6 +98,8 @@ mod suggest;
 pub mod task;
 pub mod timeout;
 mod tls;
+#[doc(hidden)]
+pub mod turns;
 #[doc(hidden)]
 pub mod validate;
 

@@ -26,6 +26,7 @@ use leasehold_core::{BackendContext, BackendError, BootTime, OwnerId, Wakeup, Wa
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::call::Call;
 use crate::reconnect::jittered;
 use crate::{Does, Errors, Pace, Pauses, Secret, WithoutSecret as _};
 
@@ -236,7 +237,9 @@ impl Hub {
         }
         let give_up = self.context.now() + self.op_timeout;
         let acknowledged = match L::pace(store) {
-            Some(pace) => pace.task(give_up, self.acknowledged(&subscription.topics, failures)).await,
+            Some(pace) => {
+                Call::until(pace, give_up).task(self.acknowledged(&subscription.topics, failures)).await.ok()
+            }
             None => self.context.timeout_at(give_up, self.acknowledged(&subscription.topics, failures)).await,
         };
         acknowledged.ok_or_else(|| self.errors.timed_out(OP, Does::Read, self.op_timeout))??;

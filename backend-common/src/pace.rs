@@ -15,9 +15,9 @@ use std::time::Duration;
 use leasehold_core::{BackendContext, BootTime};
 
 /// Twenty faster answers fit into the default timeout, and no call needs more.
-const SLOW: Duration = Duration::from_millis(100);
+pub(crate) const SLOW: Duration = Duration::from_millis(100);
 /// A request may take so many times as long as the one before it.
-const SLACK: u32 = 4;
+pub(crate) const SLACK: u32 = 4;
 /// A call ends at most so many timeouts after its deadline, whatever is answered. That bounds retry loops, and a server that
 /// drips its answer.
 const TIMEOUTS_MAX: u32 = 16;
@@ -27,17 +27,24 @@ const TIMEOUTS_MAX: u32 = 16;
 pub struct Pace {
     context: BackendContext,
     /// The timeout of one request.
-    limit: Duration,
+    pub(crate) limit: Duration,
     /// What the last slow answer took. Zero on a fast link.
     took_ns: AtomicU64,
     /// When it arrived.
     heard_at_ns: AtomicU64,
+    served_at_ns: AtomicU64,
 }
 
 impl Pace {
     /// For a store whose requests have the timeout `limit`.
     pub fn new(context: BackendContext, limit: Duration) -> Self {
-        Pace { context, limit, took_ns: AtomicU64::new(0), heard_at_ns: AtomicU64::new(0) }
+        Pace {
+            context,
+            limit,
+            took_ns: AtomicU64::new(0),
+            heard_at_ns: AtomicU64::new(0),
+            served_at_ns: AtomicU64::new(0),
+        }
     }
 
     /// The context whose clock it uses.
@@ -50,7 +57,16 @@ impl Pace {
         (Duration::from_nanos(self.took_ns.load(Ordering::Relaxed)) * SLACK).min(self.limit)
     }
 
-    fn heard_at(&self) -> BootTime {
+    /// Reports that a pool's request has succeeded, however fast, so that the calls behind it keep waiting.
+    pub fn served(&self, at: BootTime) {
+        self.served_at_ns.fetch_max(at.as_nanos(), Ordering::Relaxed);
+    }
+
+    pub(crate) fn served_at(&self) -> BootTime {
+        BootTime::from_nanos(self.served_at_ns.load(Ordering::Relaxed)).max(self.heard_at())
+    }
+
+    pub(crate) fn heard_at(&self) -> BootTime {
         BootTime::from_nanos(self.heard_at_ns.load(Ordering::Relaxed))
     }
 
