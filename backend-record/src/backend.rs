@@ -104,7 +104,7 @@ impl LeaseBackend for RecordBackend {
         self.0.profile.refuse(request)?;
         let mut call = self.0.call("acquire", Some(&request.name));
         let attempt = if request.mode == Mode::Shared {
-            let _turn = self.0.turn_at::<Lease>(&request.claim()).await;
+            let _turn = call.turn_at::<Lease>(&request.claim()).await?;
             Box::pin(call.share(request)).await?
         } else {
             call.acquire(request).await?
@@ -121,8 +121,8 @@ impl LeaseBackend for RecordBackend {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         let claim = &request.claim;
-        let _turn = self.0.turn_at::<Lease>(claim).await;
-        let mut call = self.0.call("release", Some(&claim.name));
+        let mut call = self.0.call("release", Some(&claim.name)).releasing();
+        let _turn = call.turn_at::<Lease>(claim).await?;
         let released = call.release(request).await?;
         if self.0.entries.take(&claim.owner) {
             // An entry that stays expires.

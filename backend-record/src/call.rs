@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
+use leasehold_backend_common::turns::Priority;
 use leasehold_core::{
     BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseName, Mode, Profile, QueueEntries,
 };
@@ -23,6 +24,8 @@ use crate::watch::Watch;
 const CONFLICTS_MIN: u32 = 8;
 const CONFLICTS_MAX: u32 = 256;
 const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// After this many requests, a call goes to the back of the queue. Scans would otherwise starve all younger calls.
+const REQUESTS_AHEAD_MAX: u32 = 8;
 
 /// The state that a backend shares with its waiters.
 pub(crate) struct Client {
@@ -56,15 +59,20 @@ impl Client {
     }
 
     pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
-        let (lane, reads, effect) = (Lane::Calls, Does::Read, Effect::None);
-        let (conflicts, first_conflict_at, rank, give_up_at) = (0, None, None, BootTime::MAX);
-        Call { client: self, lane, reads, op, name, effect, conflicts, first_conflict_at, rank, give_up_at }
-    }
-
-    /// A reader's turn at its name's record of the kind `T`. Writers already queue in the client.
-    pub(crate) async fn turn_at<T: Data>(&self, claim: &Claim) -> Option<Turn> {
-        let line = (claim.mode == Mode::Shared).then(|| self.lines.of(T::key(&claim.name), Lane::Calls))?;
-        Some(self.pool.behind_others(Lane::Calls, line.turn(&self.context, PATIENCE)).await)
+        Call {
+            client: self,
+            priority: Priority::New,
+            began: self.context.now(),
+            requests: 0,
+            reads: Does::Read,
+            op,
+            name,
+            effect: Effect::None,
+            conflicts: 0,
+            first_conflict_at: None,
+            rank: None,
+            give_up_at: BootTime::MAX,
+        }
     }
 
     /// Whether the server is near its limit, and no lease needs this client's connections.
@@ -86,7 +94,10 @@ impl Client {
         if !self.options.has_connection_limit || self.pool.is_crowded() {
             return;
         }
-        let answer = self.pool.send(Lane::Calls, Does::Poll, |store| store.is_overcrowded()).await;
+        let answer = self
+            .pool
+            .send(Priority::New, self.context.now(), Does::Poll, |store| store.is_overcrowded())
+            .await;
         if matches!(answer, Ok(true)) {
             self.pool.note_crowded();
         }
@@ -121,7 +132,10 @@ pub(crate) struct Slot<T> {
 #[derive(Clone)]
 pub(crate) struct Call<'a> {
     pub(crate) client: &'a Client,
-    lane: Lane,
+    priority: Priority,
+    /// Its place among the calls that wait for a connection.
+    began: BootTime,
+    requests: u32,
     reads: Does,
     op: &'static str,
     name: Option<&'a LeaseName>,
@@ -136,7 +150,36 @@ pub(crate) struct Call<'a> {
 
 impl Call<'_> {
     pub(crate) fn renewing(self) -> Self {
-        Call { lane: Lane::Renewals, ..self }
+        Call { priority: Priority::Renewal, ..self }
+    }
+
+    pub(crate) fn releasing(self) -> Self {
+        Call { priority: Priority::Release, ..self }
+    }
+
+    /// For a call that completes an earlier one, and so is not refused in an overload.
+    pub(crate) fn continuing(self) -> Self {
+        Call { priority: Priority::Continued, ..self }
+    }
+
+    /// A reader's turn at its name's record of the kind `T`. Writers already queue in the client.
+    pub(crate) async fn turn_at<T: Data>(&self, claim: &Claim) -> Result<Option<Turn>, BackendError> {
+        if claim.mode != Mode::Shared {
+            return Ok(None);
+        }
+        let Client { lines, pool, context, .. } = self.client;
+        let turn = lines.of(T::key(&claim.name), Lane::Calls).turn(context, PATIENCE, self.priority);
+        pool.behind_others(self.priority, turn).await.map(Some).map_err(|error| self.failed(error))
+    }
+
+    fn count_request(&mut self) {
+        if self.priority == Priority::New {
+            self.priority = Priority::Continued;
+        }
+        self.requests += 1;
+        if self.requests >= REQUESTS_AHEAD_MAX {
+            (self.requests, self.began) = (0, self.client.context.now());
+        }
     }
 
     pub(crate) fn polling(self) -> Self {
@@ -181,18 +224,19 @@ impl Call<'_> {
         does: Does,
         request: impl for<'c> Fn(&'c mut Connection) -> Reply<'c, T> + Send + Sync + 'static,
     ) -> Result<T, StoreError> {
-        let (pool, lane, request) = (&self.client.pool, self.lane, Arc::new(request));
+        let (pool, priority, began, request) =
+            (&self.client.pool, self.priority, self.began, Arc::new(request));
         if pool.is_closed() {
             return Err(pool::closed());
         }
         let send = || {
             let request = Arc::clone(&request);
-            pool.send(lane, does, move |store| request(store))
+            pool.send(priority, began, does, move |store| request(store))
         };
         let result = match send().await {
             // Every client may read `meta`. If that is denied too, the fault is not in this request.
-            Err(denial) if denial.is_denial() && lane == Lane::Calls && self.op != "connect" => {
-                match pool.send(lane, Does::Read, |store| store.read(META)).await {
+            Err(denial) if denial.is_denial() && priority != Priority::Renewal && self.op != "connect" => {
+                match pool.send(priority, began, Does::Read, |store| store.read(META)).await {
                     // The rejection may have just ended.
                     Ok(_) => send().await,
                     Err(_) => Err(denial.rejected()),
@@ -200,6 +244,7 @@ impl Call<'_> {
             }
             result => result,
         };
+        self.count_request();
         if does == Does::Write && !result.as_ref().is_err_and(StoreError::is_refusal) {
             self.effect = Effect::Unknown;
         }
@@ -237,6 +282,7 @@ impl Call<'_> {
                 reads.push(async move { call.read_once(keys).await });
             }
             raw.extend(try_join_all(reads).await?.into_iter().flatten());
+            self.count_request();
         }
         raw.extend(self.read_once(meta).await?);
         Ok(raw)

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::call::Unserved;
 use leasehold_core::{BackendError, Effect, ErrorKind};
 
 /// A failed request. `?` converts any error to one of kind `Unavailable` whose effect is unknown, which is always safe.
@@ -54,6 +55,10 @@ impl StoreError {
     /// waiters keep none.
     pub fn connection_limit(message: impl Into<String>) -> Self {
         StoreError { cause: Some(Cause::ConnectionLimit), ..Self::refused(ErrorKind::Unavailable, message) }
+    }
+
+    pub(crate) fn unserved(why: Unserved) -> Self {
+        Self::refused(why.kind(), why.to_string())
     }
 
     pub(crate) fn is_throttled(&self) -> bool {

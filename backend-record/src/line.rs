@@ -6,9 +6,10 @@ use std::collections::HashMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use leasehold_backend_common::turns::{self, Priority, Turns};
 use leasehold_core::{BackendContext, BackendError, BootTime, RenewAnswer, Renewal};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::sync::oneshot;
 
 use crate::pool::Lane;
 
@@ -20,16 +21,15 @@ type Reply = oneshot::Sender<Result<RenewAnswer, BackendError>>;
 #[derive(Default)]
 pub(crate) struct Lines(Mutex<HashMap<(String, Lane), Weak<Line>>>);
 
-#[derive(Default)]
 pub(crate) struct Line {
-    turn: Arc<tokio::sync::Mutex<()>>,
+    turns: Arc<Turns>,
     moved_at: Mutex<BootTime>,
     /// The task that has the next turn sends all of them.
     pub(crate) renewals: Mutex<Vec<(Renewal, Reply)>>,
 }
 
 /// The next task's turn begins when this is dropped.
-pub(crate) type Turn = (Option<OwnedMutexGuard<()>>, Arc<Line>);
+pub(crate) type Turn = (Option<turns::Turn>, Arc<Line>);
 
 impl Lines {
     pub(crate) fn of(&self, key: String, lane: Lane) -> Arc<Line> {
@@ -44,11 +44,23 @@ impl Lines {
     }
 }
 
+impl Default for Line {
+    fn default() -> Self {
+        Line { turns: Turns::new(1), moved_at: Mutex::default(), renewals: Mutex::default() }
+    }
+}
+
 impl Line {
-    pub(crate) async fn turn(self: Arc<Self>, context: &BackendContext, patience: Duration) -> Turn {
-        let (mut since, mut taking) = (context.now(), Box::pin(Arc::clone(&self.turn).lock_owned()));
+    pub(crate) async fn turn(
+        self: Arc<Self>,
+        context: &BackendContext,
+        patience: Duration,
+        priority: Priority,
+    ) -> Turn {
+        let mut since = context.now();
+        let mut taking = Box::pin(self.turns.take(priority, since));
         loop {
-            let guard = context.timeout_at(since + patience, &mut taking).await;
+            let guard = context.timeout_at(since + patience, &mut taking).await.flatten();
             let mut moved_at = self.moved_at.lock();
             if guard.is_some() || *moved_at <= since {
                 *moved_at = context.now();

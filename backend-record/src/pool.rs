@@ -1,6 +1,6 @@
 //! Connections. Each request runs as a task on the I/O thread, so a caller that stops polling holds up nobody.
 //!
-//! A request's timeout starts when it is sent. Until then it waits for as long as the requests before it are answered.
+//! A request's timeout starts when it is sent. Until then it queues as [`leasehold_backend_common::call`] describes.
 //! Calls and renewals take turns separately and share the idle connections, so a quiet client has only one.
 
 use std::future::poll_fn;
@@ -9,10 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, Either, join_all, select};
+use futures_util::future::{BoxFuture, Either, join_all, maybe_done, poll_immediate, select};
+use leasehold_backend_common::Pace;
+use leasehold_backend_common::call::Call;
+use leasehold_backend_common::turns::{Priority, Turn, Turns};
 use leasehold_core::{BackendContext, BootTime, ErrorKind};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::error::StoreError;
 use crate::options::Options;
@@ -48,13 +51,24 @@ pub(crate) enum Lane {
     Renewals,
 }
 
+impl Lane {
+    pub(crate) fn of(priority: Priority) -> Self {
+        if priority == Priority::Renewal { Lane::Renewals } else { Lane::Calls }
+    }
+}
+
+/// A request's turn, and a poll's share of the turns.
+type Admission = (Turn, Option<OwnedSemaphorePermit>);
+
 pub(crate) struct Pool {
     connect: Connect,
     context: BackendContext,
     options: Options,
     /// By [`Lane`].
-    turns: [Semaphore; 2],
-    polls: Semaphore,
+    turns: [Arc<Turns>; 2],
+    /// By [`Lane`].
+    paces: [Pace; 2],
+    polls: Arc<Semaphore>,
     /// For renewals that are still running after their caller has left.
     stragglers: Semaphore,
     /// For requests that are still running after their timeout.
@@ -71,8 +85,8 @@ struct State {
     /// Those that were idle when another one failed. They are used only if the server has no room for a new one.
     doubted: Vec<Connection>,
     in_use: usize,
-    /// The last success in each [`Lane`].
-    answered_at: [BootTime; 2],
+    /// Renewals that wait for a connection in use. Calls leave them as many idle ones.
+    reserved: usize,
     crowded_until: BootTime,
     /// Until when the store wants no requests, and what it said.
     throttled: Option<(BootTime, StoreError)>,
@@ -86,6 +100,22 @@ impl Drop for InUse<'_> {
     fn drop(&mut self) {
         self.0.state.lock().in_use -= 1;
         self.0.returned.notify_waiters();
+    }
+}
+
+/// Counts a renewal in [`State::reserved`].
+struct Reserved<'a>(&'a Pool);
+
+impl<'a> Reserved<'a> {
+    fn new(pool: &'a Pool) -> Self {
+        pool.state.lock().reserved += 1;
+        Reserved(pool)
+    }
+}
+
+impl Drop for Reserved<'_> {
+    fn drop(&mut self) {
+        self.0.state.lock().reserved -= 1;
     }
 }
 
@@ -120,17 +150,18 @@ impl Pool {
             idle: Vec::new(),
             doubted: Vec::new(),
             in_use: 0,
-            answered_at: [BootTime::ZERO; 2],
+            reserved: 0,
             crowded_until: BootTime::ZERO,
             throttled: None,
             stalls: Stalls::NONE,
         };
         Arc::new(Pool {
             connect,
+            paces: [(); 2].map(|()| Pace::new(context.clone(), options.op_timeout)),
             context,
             options: options.clone(),
-            turns: [Semaphore::new(size), Semaphore::new(size)],
-            polls: Semaphore::new(size.div_ceil(2)),
+            turns: [Turns::new(size), Turns::new(size)],
+            polls: Arc::new(Semaphore::new(size.div_ceil(2))),
             stragglers: Semaphore::new(size),
             overdue: Semaphore::new(OVERDUE_MAX),
             closing: Semaphore::new(0),
@@ -140,7 +171,7 @@ impl Pool {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.turns[0].is_closed()
+        self.closing.is_closed()
     }
 
     /// Whether the server was recently found near its connection limit.
@@ -157,13 +188,15 @@ impl Pool {
         self.state.lock().throttled = None;
     }
 
-    /// Sends one request. The client's timeouts around the caller start when it does.
+    /// Sends one request of a call that `began` at that time. The client's timeouts around the caller start when it does.
     pub(crate) async fn send<T: Send + 'static>(
         self: &Arc<Self>,
-        lane: Lane,
+        priority: Priority,
+        began: BootTime,
         does: Does,
         send: impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static,
     ) -> Result<T, StoreError> {
+        let lane = Lane::of(priority);
         let request = Arc::new(Request {
             lane,
             does,
@@ -171,42 +204,54 @@ impl Pool {
             started_at: Mutex::new(None),
             is_sent: AtomicBool::new(false),
         });
-        let (sender, mut receiver) = oneshot::channel();
+        let (mut sender, mut receiver) = oneshot::channel();
+        let (admit, mut admitted) = oneshot::channel();
+        let mut turn = Box::pin(maybe_done(Arc::clone(self).turn(priority, began, does)));
+        let is_queued = poll_immediate(&mut turn).await.is_none();
         let (pool, running) = (Arc::clone(self), Arc::clone(&request));
-        self.context.io().spawn(async move { pool.run(&running, sender).await });
+        self.context.io().spawn(async move {
+            select(&mut turn, pin!(sender.closed())).await;
+            match turn.as_mut().take_output().flatten() {
+                Some(turn) if admit.send(()).is_ok() => pool.run(&running, turn, sender).await,
+                _ => drop(sender.send(Err(closed()))),
+            }
+        });
+        if is_queued {
+            if let Err(unserved) = Call::new(self.pace(lane)).queue(priority, &mut admitted).await {
+                // Either the task has its turn by now, or it will never send the request.
+                admitted.close();
+                admitted.try_recv().map_err(|_| StoreError::unserved(unserved))?;
+            }
+            self.context.restart_timeouts(self.context.now());
+        }
         let result = poll_fn(|cx| {
-            let started_at = *request.started_at.lock();
-            self.context.restart_timeouts(started_at.unwrap_or_else(|| self.answered_at(lane)));
+            self.context.restart_timeouts(request.started_at.lock().unwrap_or(BootTime::ZERO));
             Pin::new(&mut receiver).poll(cx)
         });
         let result = result.await.unwrap_or_else(|_| Err(stopped()));
         result.inspect(|_| self.context.restart_timeouts(self.context.now()))
     }
 
-    /// Awaits other tasks' requests. The client's timeouts around the caller restart with each answer in `lane`.
-    pub(crate) async fn behind_others<F: Future + Send>(&self, lane: Lane, waiting: F) -> F::Output {
-        let mut waiting = pin!(waiting);
-        let waited = poll_fn(|cx| {
-            self.context.restart_timeouts(self.answered_at(lane));
-            waiting.as_mut().poll(cx)
-        });
-        waited.await
+    /// Awaits other tasks' calls, which end by themselves if the store is silent.
+    pub(crate) async fn behind_others<F: Future + Send>(
+        &self,
+        priority: Priority,
+        waiting: F,
+    ) -> Result<F::Output, StoreError> {
+        let call = Call::until(self.pace(Lane::of(priority)), BootTime::MAX);
+        call.queue(priority, waiting).await.map_err(StoreError::unserved)
     }
 
-    fn answered_at(&self, lane: Lane) -> BootTime {
-        self.state.lock().answered_at[lane as usize]
+    fn pace(&self, lane: Lane) -> &Pace {
+        &self.paces[lane as usize]
     }
 
     async fn run<T: Send + 'static>(
         self: &Arc<Self>,
         request: &Arc<Request<impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static>>,
+        turn: Admission,
         mut caller: oneshot::Sender<Result<T, StoreError>>,
     ) {
-        let turn = match self.turn(request.lane, request.does).await {
-            Ok(_) if caller.is_closed() => return,
-            Ok(turn) => turn,
-            Err(error) => return drop(caller.send(Err(error))),
-        };
         let exchange = pin!(self.exchange(request));
         let unfinished = match select(exchange, pin!(caller.closed())).await {
             Either::Left((result, _)) => Ok(result),
@@ -229,21 +274,10 @@ impl Pool {
         }
     }
 
-    async fn turn(&self, lane: Lane, does: Does) -> Result<[Option<SemaphorePermit<'_>>; 2], StoreError> {
-        let mut taking = pin!(async {
-            let poll = if does == Does::Poll { self.polls.acquire().await.ok() } else { None };
-            Ok([poll, Some(self.turns[lane as usize].acquire().await.map_err(|_| closed())?)])
-        });
-        let mut since = self.context.now();
-        loop {
-            if let Some(turn) = self.context.timeout_at(since + self.options.op_timeout, &mut taking).await {
-                return turn;
-            }
-            if self.answered_at(lane) <= since {
-                return Err(self.timed_out(since + self.options.op_timeout).unsent());
-            }
-            since = self.answered_at(lane);
-        }
+    /// `None` if the pool is closed.
+    async fn turn(self: Arc<Self>, priority: Priority, began: BootTime, does: Does) -> Option<Admission> {
+        let poll = if does == Does::Poll { Arc::clone(&self.polls).acquire_owned().await.ok() } else { None };
+        Some((self.turns[Lane::of(priority) as usize].take(priority, began).await?, poll))
     }
 
     async fn exchange<T: Send + 'static>(
@@ -306,7 +340,7 @@ impl Pool {
             state.throttled = until.map(|until| (until, error.clone())).or(state.throttled.take());
             return;
         }
-        state.answered_at[lane as usize] = now;
+        self.pace(lane).served(now);
         if does == Does::Write {
             state.stalls = Stalls::NONE;
         }
@@ -363,13 +397,15 @@ impl Pool {
         let (give_up, mut refusal) = (self.context.now() + self.options.op_timeout, None);
         loop {
             let returned = self.returned.notified();
+            let _reserved = (shares && lane == Lane::Renewals).then(|| Reserved::new(self));
             let may_return = {
                 let mut state = self.state.lock();
-                if let Some(connection) = state.idle.pop() {
+                let may_take = lane == Lane::Renewals || state.idle.len() > state.reserved;
+                if let Some(connection) = state.idle.pop_if(|_| may_take) {
                     state.in_use += 1;
                     return Ok((connection, InUse(self), true));
                 }
-                shares && state.in_use > 0
+                shares && state.in_use + state.idle.len() > 0
             };
             if may_return && self.context.timeout_at(give_up, returned).await.is_some() {
                 continue;
@@ -389,7 +425,7 @@ impl Pool {
             }
             match opened {
                 Ok(connection) => {
-                    state.answered_at[lane as usize] = self.context.now();
+                    self.pace(lane).served(self.context.now());
                     state.in_use += 1;
                     state.doubted.clear();
                     return Ok((connection, InUse(self), false));
@@ -405,12 +441,11 @@ impl Pool {
         }
     }
 
-    /// An answer that a login reports restarts the timeouts of its request, and of those that wait for their turn.
+    /// An answer that a login reports restarts the timeouts of its request, and shows that the store is not silent.
     fn note_login_answer(&self, lane: Lane, started_at: &Mutex<Option<BootTime>>, at: BootTime) {
         let before = *started_at.lock();
         *started_at.lock() = before.max(Some(at));
-        let mut state = self.state.lock();
-        state.answered_at[lane as usize] = state.answered_at[lane as usize].max(at);
+        self.pace(lane).served(at);
     }
 
     /// Sleeps also end early, once the watchdog has stopped.
@@ -441,7 +476,7 @@ impl Pool {
 
     /// Refuses further requests. The future closes the idle connections, and must run on the I/O thread.
     pub(crate) fn close(&self) -> impl Future<Output = Vec<()>> + Send + use<> {
-        self.turns.iter().for_each(Semaphore::close);
+        self.turns.iter().for_each(|turns| turns.close());
         self.closing.close();
         join_all(self.take_idle().into_iter().map(RecordStore::close))
     }

@@ -116,8 +116,8 @@ impl Call<'_> {
 
 impl Client {
     async fn enqueue(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
-        let _turn = self.turn_at::<Queue>(claim).await;
         let mut call = self.call("waiter", Some(&claim.name));
+        let _turn = call.turn_at::<Queue>(claim).await?;
         let (ticket, lasts) = (queue_ticket(&claim.owner), ttl.saturating_add(self.options.tolerance()));
         loop {
             let state = call.read_state(&claim.name).await?;
@@ -150,8 +150,9 @@ impl WaitQueue for Client {
     }
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
-        let _turn = self.turn_at::<Queue>(claim).await;
-        self.call("waiter", Some(&claim.name)).leave(claim, None).await?;
+        let mut call = self.call("waiter", Some(&claim.name)).continuing();
+        let _turn = call.turn_at::<Queue>(claim).await?;
+        call.leave(claim, None).await?;
         self.watch.wake(&Lease::key(&claim.name));
         Ok(())
     }

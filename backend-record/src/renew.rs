@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, join_all, select};
 use futures_util::{StreamExt, stream};
+use leasehold_backend_common::turns::Priority;
 use leasehold_core::{
     BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, Record, RenewAnswer, Renewal, Write,
 };
@@ -95,9 +96,13 @@ impl Client {
     ) -> Answer {
         let mut call = self.call("renew", Some(&renewal.claim.name)).renewing();
         call.give_up_at = give_up_at;
-        let turn = pin!(Arc::clone(&line).turn(&self.context, PATIENCE.min(renewal.store_ttl / 6)));
-        let first = self.pool.behind_others(Lane::Renewals, select(&mut answer, turn)).await;
-        let answer = match first {
+        let turn = pin!(Arc::clone(&line).turn(
+            &self.context,
+            PATIENCE.min(renewal.store_ttl / 6),
+            Priority::Renewal
+        ));
+        let first = self.pool.behind_others(Priority::Renewal, select(&mut answer, turn)).await;
+        let answer = match first.map_err(|error| call.failed(error).with_unknown_effect())? {
             Either::Left((answer, _)) => answer,
             Either::Right((turn, answer)) => {
                 let waiting = std::mem::take(&mut *line.renewals.lock());
@@ -109,7 +114,8 @@ impl Client {
                         sender.send(answers.as_ref().map(|all| all[at].clone()).map_err(BackendError::clone));
                 }
                 drop(turn);
-                self.pool.behind_others(Lane::Renewals, answer).await
+                let answer = self.pool.behind_others(Priority::Renewal, answer).await;
+                answer.map_err(|error| call.failed(error).with_unknown_effect())?
             }
         };
         let message = "the write that renews this client's readers was abandoned";

@@ -1,5 +1,7 @@
 //! Whole clients on a store that is far away, slow, full or unwilling, in virtual time.
 
+mod overload;
+
 use std::collections::{HashMap, VecDeque};
 
 use futures_util::future::{join_all, poll_immediate, try_join_all};

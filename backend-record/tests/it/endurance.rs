@@ -176,6 +176,7 @@ mod one_by_one {
         many_permits_are_kept,
         many_leases_are_kept,
         overload_costs_only_the_excess,
+        excess_acquires_end_in_time,
         waiting_clients_leave_room,
         reading_clients_leave_room,
         tokens_rise_after_a_clean_up,

@@ -1,7 +1,7 @@
 //! The table of the endurance group.
 
 use crate::case::cases;
-use crate::cases::endurance::{capacity, crowd, distance, growth, outage};
+use crate::cases::endurance::{capacity, crowd, distance, growth, outage, overload};
 use crate::{Case, Need};
 
 /// So many cases at the top of the table mostly sleep, and run together. Each of the others has the server to itself.
@@ -24,6 +24,8 @@ pub const CASES: &[Case] = cases! {
         => capacity::many_leases_are_kept;
     "endurance/overload_costs_only_the_excess" needs [] proven_by []
         => capacity::overload_costs_only_the_excess;
+    "endurance/excess_acquires_end_in_time" needs [] proven_by []
+        => overload::excess_acquires_end_in_time;
     "endurance/reading_clients_leave_room" needs [Need::READERS] proven_by []
         => crowd::reading_clients_leave_room;
     "endurance/single_use_names_leave_nothing" needs [Need::Admin, Need::SIZE] proven_by []

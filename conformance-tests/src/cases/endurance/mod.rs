@@ -5,6 +5,7 @@ pub(crate) mod crowd;
 pub(crate) mod distance;
 pub(crate) mod growth;
 pub(crate) mod outage;
+pub(crate) mod overload;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
