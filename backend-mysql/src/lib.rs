@@ -33,6 +33,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 pub use config::{MysqlConfig, SslMode};
 use leasehold_backend_common::Pace;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{Absence, BackendContext, BackendError, ErrorKind};
 use leasehold_record::{RecordBackend, RecordStore, StoreError};
 pub use schema::{Namespace, rights_sql, schema_sql};
@@ -51,6 +52,7 @@ pub const SCHEMES: &[&str] = &["mysql", "mariadb"];
 /// # Cancel safety
 /// If the future is dropped, the table may have been created.
 pub async fn connect(config: MysqlConfig, context: BackendContext) -> Result<RecordBackend, BackendError> {
+    context.report_timeouts(config.connect_timeout, config.op_timeout);
     config.validate()?;
     let (pace, config) = (Arc::new(Pace::new(context.clone(), config.op_timeout)), Arc::new(config));
     let Some(first) = set_up(&config, &pace).await.transpose() else {
@@ -78,11 +80,11 @@ async fn set_up(config: &Arc<MysqlConfig>, pace: &Arc<Pace>) -> Result<Option<Ta
     let stopped = |_| StoreError::refused(ErrorKind::Closed, "the backend's watchdog has stopped");
     let (context, own, its_pace) = (pace.context(), Arc::clone(config), Arc::clone(pace));
     let logging_in = context.io().spawn(async move { login::log_in(&own, &its_pace).await });
-    let table = pace.follow(logging_in).await.map_err(stopped)??;
+    let table = Call::new(pace).follow(logging_in).await.map_err(stopped)??;
     context.restart_timeouts(context.now());
     let (config, its_pace) = (Arc::clone(config), Arc::clone(pace));
     let checking = context.io().spawn(async move { checked(table, &config, &its_pace).await });
-    pace.follow(checking).await.map_err(stopped)?
+    Call::new(pace).follow(checking).await.map_err(stopped)?
 }
 
 async fn checked(mut table: Table, config: &MysqlConfig, pace: &Pace) -> Result<Option<Table>, StoreError> {
@@ -91,11 +93,14 @@ async fn checked(mut table: Table, config: &MysqlConfig, pace: &Pace) -> Result<
         || StoreError::refused(ErrorKind::Timeout, "the server did not show or create the table in time");
     if config.creates_table
         && !may_create
-        && pace.handshake(limit, table.is_absent()).await.ok_or_else(late)??
+        && Call::within(pace, limit).handshake(table.is_absent()).await.ok_or_else(late)??
     {
         Box::new(table).close().await;
         return Ok(None);
     }
-    pace.handshake(limit, table.check(config.creates_table && may_create)).await.ok_or_else(late)??;
+    Call::within(pace, limit)
+        .handshake(table.check(config.creates_table && may_create))
+        .await
+        .ok_or_else(late)??;
     Ok(Some(table))
 }

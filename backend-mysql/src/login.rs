@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use leasehold_backend_common::Pace;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::room::Guest;
 use leasehold_core::ErrorKind;
 use leasehold_record::StoreError;
@@ -39,10 +40,13 @@ pub(crate) async fn log_in(config: &MysqlConfig, pace: &Pace) -> Result<Table, S
             "the server did not accept a connection in time: check the address, or raise connect_timeout";
         StoreError::refused(ErrorKind::Timeout, message)
     };
-    let opening = pace.handshake(config.connect_timeout, options.connect());
+    let opening = Call::within(pace, config.connect_timeout).handshake(options.connect());
     let mut connection = opening.await.ok_or_else(late)?.map_err(of_login)?;
     let (limit, session) = (config.connect_timeout.max(config.op_timeout), session(config));
-    let variables = pace.handshake(limit, variables(&mut connection, &session)).await.ok_or_else(late)??;
+    let variables = Call::within(pace, limit)
+        .handshake(variables(&mut connection, &session))
+        .await
+        .ok_or_else(late)??;
     if has_several_writers(&variables) {
         let message = "the server belongs to a cluster with several primaries (Galera, or multi-primary Group Replication), \
                        whose reads can be stale: use a server with a single primary, or another store";
@@ -54,7 +58,7 @@ pub(crate) async fn log_in(config: &MysqlConfig, pace: &Pace) -> Result<Table, S
     }
     if may_read_before_backlog(&variables) {
         let setting = crate::show::variables(&mut connection, WAIT_FOR_BACKLOG);
-        pace.handshake(limit, setting).await.ok_or_else(late)??;
+        Call::within(pace, limit).handshake(setting).await.ok_or_else(late)??;
     }
     let number = |name: &str| variables.get(name).and_then(|value| value.parse::<usize>().ok());
     let packet_bytes_max = number("max_allowed_packet").unwrap_or(usize::MAX);
