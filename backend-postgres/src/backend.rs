@@ -83,6 +83,7 @@ impl PostgresBackend {
     /// # Cancel safety
     /// Missing tables may have been created; no lease is touched.
     pub async fn connect(config: PostgresConfig, context: BackendContext) -> Result<Self, BackendError> {
+        context.report_timeouts(config.connect_timeout, config.op_timeout);
         let (mode, pooler) = (config.mode, config.pooler);
         match Store::connect(config, context).await {
             Err(error) if error.message() == crate::schema::ABSENT => {

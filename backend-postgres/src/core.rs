@@ -19,6 +19,7 @@
 //! * Somebody else was faster (a serialisation failure): the statement is sent again, a few times; behind a pooler in a
 //!   transaction of its own.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
 
@@ -272,7 +273,6 @@ impl Store {
             Purpose::Lock => Arc::clone(&self.sessions.free),
             Purpose::Calls | Purpose::Waiting => self.pool(),
         };
-        let (started, give_up) = (self.now(), self.conn.pace.deadline(give_up));
         let mut taken = pool.take(op, &self.conn, give_up).await.inspect_err(|error| {
             if error.kind() == ErrorKind::Timeout {
                 self.give_up_idle();
@@ -285,16 +285,15 @@ impl Store {
             taken.session().reap(op, &self.conn).await?;
             act(taken.session()).await
         };
-        let sent_at = self.now();
-        let answer = self.conn.pace.request(give_up, acting).await;
+        let answer = self.conn.call(give_up).request(pin!(acting), Result::is_ok).await;
         asking.is_answered = true;
         match answer {
-            Some(Ok(answer)) => {
-                self.conn.pace.answered(sent_at, self.now());
+            Ok(Ok(answer)) => {
+                self.conn.pace.served(self.now());
                 taken.put_back();
                 Ok(answer)
             }
-            Some(Err(failure)) => {
+            Ok(Err(failure)) => {
                 match failure.spoiled {
                     Spoiled::No => taken.put_back(),
                     Spoiled::Cancelled | Spoiled::ThisOne => drop(taken),
@@ -305,11 +304,11 @@ impl Store {
                 }
                 Err(failure.error.without_secret(self.config.password.as_ref()))
             }
-            None => {
+            Err(expired) => {
                 drop(taken);
                 // Those that lie idle may be as silent: their server hangs, and another one may be the primary by now.
                 self.give_up_idle();
-                Err(self.conn.unanswered(op, does, started, give_up))
+                Err(expired.error(ERRORS, op, does))
             }
         }
     }

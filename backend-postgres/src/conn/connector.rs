@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::{Pace, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime};
 use tokio::sync::watch;
@@ -10,7 +11,7 @@ use tokio::sync::watch;
 use crate::PostgresConfig;
 use crate::conn::abandoned::Abandoned;
 use crate::conn::settings::begin;
-use crate::error::{Does, ERRORS};
+use crate::error::ERRORS;
 use crate::statements::Dialect;
 
 /// Held by whatever keeps a socket open, so that closing the backend can wait for an orderly end.
@@ -68,19 +69,9 @@ impl Connector {
         if self.closed.load(Ordering::Acquire) { Err(ERRORS.closed(op)) } else { Ok(()) }
     }
 
-    /// The error of a call whose wait for an answer has ended. That happens before `give_up` if the watchdog has stopped.
-    pub(crate) fn unanswered(
-        &self,
-        op: &'static str,
-        does: Does,
-        started: BootTime,
-        give_up: BootTime,
-    ) -> BackendError {
-        if self.now() < give_up {
-            ERRORS.stopped(op, does)
-        } else {
-            ERRORS.timed_out(op, does, give_up.since(started))
-        }
+    /// The call that began with the deadline `give_up`.
+    pub(crate) fn call(&self, give_up: BootTime) -> Call<'_> {
+        Call::until(&self.pace, give_up)
     }
 
     pub(crate) fn in_use(&self) -> InUse {

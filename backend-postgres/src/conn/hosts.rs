@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::net::{NEXT_AFTER, staggered};
 use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, ErrorKind};
@@ -40,13 +41,15 @@ where
     let first = conn.primary.load(Ordering::Relaxed);
     let attempts = (first..first + hosts.len()).map(|at| {
         // Boxed, because a login is a large future and each wrapper would hold a copy.
-        let (asking, limit) = (Box::pin(ask(&hosts[at % hosts.len()])), conn.config.connect_timeout);
+        let (mut asking, limit) = (Box::pin(ask(&hosts[at % hosts.len()])), conn.config.connect_timeout);
         let silent = move || Err(connecting(op, false, sqlx::Error::Io(std::io::ErrorKind::TimedOut.into())));
         async move {
             let asked = match purpose {
                 // sqlx's pool pauses after a refused connection, which must not pass for a slow answer.
-                Purpose::Waiting => conn.pace.request(conn.now() + limit, asking).await,
-                _ => conn.pace.handshake(limit, asking).await,
+                Purpose::Waiting => {
+                    conn.call(conn.now() + limit).request(asking.as_mut(), |_| false).await.ok()
+                }
+                _ => Call::within(&conn.pace, limit).handshake(asking).await,
             };
             asked.unwrap_or_else(silent)
         }

@@ -4,7 +4,7 @@
 //!    the middle drops it, and it is closed: the server looks for its client twice a second and ends what it was doing.
 //! 2. One caller makes a connection, and the others share the outcome where it is an error ([`Reconnect`]).
 //!    Connections for leases, which are as many as the leases that begin together, are made side by side while none
-//!    fails.
+//!    fails. So are those for calls on a slow link, where the last caller would wait for all logins.
 //! 3. A login may take longer than its caller has time for. It goes on when he has gone ([`PendingLogin`]), and the next
 //!    caller takes what is there first: that connection, or the one that he opens himself, since the other may hang.
 //! 4. When one connection breaks, or is silent, those that lie idle are given up, in every place: they lead to the same
@@ -19,16 +19,19 @@
 //! takes the idle ones along ([`Asking`]), and no pause is longer than the core's.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::reconnect::{Reconnect, open_on_runtime};
+use leasehold_backend_common::turns::{Priority, Turn, Turns};
 use leasehold_core::{BackendError, BootTime, events};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 use tokio::task::AbortHandle;
 
 use crate::SCHEME;
@@ -49,7 +52,7 @@ const CHECK_AFTER: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(crate) struct Pool {
     purpose: Purpose,
-    room: Arc<Semaphore>,
+    room: Arc<Turns>,
     idle_max: usize,
     idle: Mutex<Idle>,
     /// Told of each connection whose caller had gone before it was there.
@@ -83,7 +86,7 @@ pub(crate) struct Taken {
     in_use: InUse,
     session: Session,
     generation: u64,
-    _room: OwnedSemaphorePermit,
+    _room: Turn,
 }
 
 /// Counts a connection as in use.
@@ -101,7 +104,7 @@ impl Pool {
     pub(crate) fn new(purpose: Purpose, most: usize) -> Arc<Self> {
         Arc::new(Pool {
             purpose,
-            room: Arc::new(Semaphore::new(most)),
+            room: Turns::new(most),
             idle_max: most,
             idle: Mutex::default(),
             arrived: Notify::new(),
@@ -119,7 +122,7 @@ impl Pool {
 
     /// Whether nobody uses it, and nothing lies in it.
     pub(crate) fn is_empty(&self) -> bool {
-        self.room.available_permits() == self.idle_max && !self.has_idle()
+        self.room.free() == self.idle_max && !self.has_idle()
     }
 
     pub(crate) fn has_idle(&self) -> bool {
@@ -174,14 +177,22 @@ impl Pool {
         if let Some(taken) = self.take_free(op, conn, give_up).await? {
             return Ok(taken);
         }
-        let waiting = async {
-            let room = Arc::clone(&self.room).acquire_owned().await.map_err(|_| ERRORS.closed(op))?;
-            match self.take_idle() {
-                (Some(session), generation) => Ok(self.taken(session, generation, room)),
-                (None, _) => self.make(op, conn, room).await,
-            }
+        let priority = match (self.purpose, op) {
+            (Purpose::Renewals, _) => Priority::Renewal,
+            (_, "release") => Priority::Release,
+            _ => Priority::New,
         };
-        within(op, conn, give_up, waiting).await
+        // The statements of a call share its deadline, so a later one goes ahead of younger calls.
+        let (queued_at, turn) = (conn.now(), self.room.take(priority, give_up));
+        let room = conn.call(give_up).queue(priority, turn).await.map_err(|why| why.error(ERRORS, op))?;
+        let room = room.ok_or_else(|| ERRORS.closed(op))?;
+        let (Some(session), generation) = self.take_idle() else {
+            conn.context.restart_timeouts(conn.now());
+            return within(op, conn, give_up, self.make(op, conn, room)).await;
+        };
+        // A connection that was put back has just had an answer. After a long wait, that gives the statement its own time.
+        conn.pace.answered(queued_at, conn.now());
+        Ok(self.taken(session, generation, room))
     }
 
     /// The same without waiting for others: none when all are in use.
@@ -191,7 +202,7 @@ impl Pool {
         conn: &Arc<Connector>,
         give_up: BootTime,
     ) -> Result<Option<Taken>, BackendError> {
-        let Ok(room) = Arc::clone(&self.room).try_acquire_owned() else { return Ok(None) };
+        let Some(room) = self.room.try_take() else { return Ok(None) };
         // The ordinary way arms no timer.
         if let (Some((mut session, since)), generation) = self.pop_idle() {
             let began = (since.elapsed() >= CHECK_AFTER).then(Instant::now);
@@ -220,14 +231,10 @@ impl Pool {
         give_up: BootTime,
         session: &mut Session,
     ) -> Result<bool, BackendError> {
-        let (sent_at, give_up) = (conn.now(), conn.pace.deadline(give_up));
-        let (limit, mut asking) = (give_up.since(sent_at), Asking { pool: self, is_answered: false });
-        let is_open = conn.context.timeout_at(give_up, session.is_open()).await;
-        asking.is_answered = is_open.is_some();
-        if is_open == Some(true) {
-            conn.pace.answered(sent_at, conn.now());
-        }
-        is_open.ok_or_else(|| expired(op, conn, give_up, ERRORS.timed_out(op, Does::Read, limit)))
+        let mut asking = Asking { pool: self, is_answered: false };
+        let is_open = conn.call(give_up).request(pin!(session.is_open()), |is_open| *is_open).await;
+        asking.is_answered = is_open.is_ok();
+        is_open.map_err(|expired| expired.error(ERRORS, op, Does::Read))
     }
 
     /// A connection that was put back while the caller waited.
@@ -268,12 +275,14 @@ impl Pool {
         self: &Arc<Self>,
         op: &'static str,
         conn: &Arc<Connector>,
-        room: OwnedSemaphorePermit,
+        room: Turn,
     ) -> Result<Taken, BackendError> {
         let (session, generation) = match self.log_in(op, conn).await {
             // The session of a lock is not put back while its lease lasts.
             Err(error) if is_full(&error) && self.purpose != Purpose::Lock => {
-                self.next_returned().await.ok_or(error)?
+                // A fixed time, because other calls' answers extend the wait for a login.
+                let end = Call::new(&conn.pace).queue_deadline(conn.now());
+                conn.context.timeout_at(end, self.next_returned()).await.flatten().ok_or(error)?
             }
             opened => opened?,
         };
@@ -307,7 +316,8 @@ impl Pool {
             return Ok((session, generation));
         }
         turn.begin(&conn.context, || ERRORS.closed(op)).await?;
-        let opened = if self.purpose == Purpose::Lock && !turn.is_failing() {
+        let is_slow = self.purpose == Purpose::Calls && !conn.pace.allowance().is_zero();
+        let opened = if (self.purpose == Purpose::Lock || is_slow) && !turn.is_failing() {
             drop(turn);
             let opened = self.open(op, conn, generation).await;
             turn = self.reconnect.turn().await;
@@ -321,7 +331,7 @@ impl Pool {
         Ok(opened)
     }
 
-    fn taken(self: &Arc<Self>, session: Session, generation: u64, room: OwnedSemaphorePermit) -> Taken {
+    fn taken(self: &Arc<Self>, session: Session, generation: u64, room: Turn) -> Taken {
         self.in_use.fetch_add(1, Ordering::Relaxed);
         Taken {
             in_use: InUse(Arc::clone(self)),
@@ -372,19 +382,19 @@ impl Pool {
         // A runtime that nobody drives opens nothing, and keeps no time.
         let limit = conn.now() + crate::conn::hosts::limit(&conn.config);
         loop {
-            let arrived = std::pin::pin!(self.arrived.notified());
-            match conn.pace.task(limit, select(&mut told, arrived)).await {
-                Some(Either::Left((Ok(opened), _))) => {
+            let arrived = pin!(self.arrived.notified());
+            match conn.call(limit).task(select(&mut told, arrived)).await {
+                Ok(Either::Left((Ok(opened), _))) => {
                     return Some(opened.map(|session| (session, generation)));
                 }
                 // It ended without a word.
-                Some(Either::Left((Err(_), _))) => break,
-                Some(Either::Right(_)) => {
+                Ok(Either::Left((Err(_), _))) => break,
+                Ok(Either::Right(_)) => {
                     if let (Some(session), generation) = self.take_idle() {
                         return Some(Ok((session, generation)));
                     }
                 }
-                None => return Some(Err(expired(op, conn, limit, unconnected(op)))),
+                Err(expired) => return Some(Err(not_opened(op, expired))),
             }
         }
         // Without a panic, the runtime has gone.
@@ -398,12 +408,11 @@ async fn within(
     give_up: BootTime,
     taking: impl Future<Output = Result<Taken, BackendError>>,
 ) -> Result<Taken, BackendError> {
-    conn.pace.task(give_up, taking).await.ok_or_else(|| expired(op, conn, give_up, unconnected(op)))?
+    conn.call(give_up).task(taking).await.map_err(|expired| not_opened(op, expired))?
 }
 
-/// `timed_out`, unless the wait ended early because the watchdog has stopped.
-fn expired(op: &'static str, conn: &Connector, give_up: BootTime, timed_out: BackendError) -> BackendError {
-    if conn.now() < give_up { ERRORS.closed(op) } else { timed_out }
+fn not_opened(op: &'static str, expired: Expired) -> BackendError {
+    if expired == Expired::Stopped { ERRORS.closed(op) } else { unconnected(op) }
 }
 
 impl Taken {

@@ -12,6 +12,7 @@ use sqlx::postgres::PgRow;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, bad_floor, strange};
+use crate::lease::not_after::NotAfter;
 use crate::lease::record::{Look, get, has_outlasted, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
@@ -83,9 +84,7 @@ impl Store {
         self.overdue.forget(&request.name, request.owner);
         let (mut late, mut raced) = (0, 0);
         loop {
-            // On a slow link, a login or the statement's preparation may have used up the first date.
-            let give_up = self.conn.pace.deadline(began + limit).min(began + request.store_ttl);
-            match self.attempt_once(OP, request, give_up).await? {
+            match self.attempt_once(OP, request, began + limit, began + request.store_ttl).await? {
                 Tried::Granted(token) => return Ok(self.granted(Grant::of(request, token))),
                 Tried::Permits(grant) => return Ok(self.granted(grant)),
                 Tried::Held(seen) => {
@@ -133,8 +132,10 @@ impl Store {
         op: &'static str,
         request: &AcquireRequest,
         give_up: BootTime,
+        latest: BootTime,
     ) -> Result<Tried, BackendError> {
-        let not_after = i64::try_from(self.conn.clock.at(give_up)).unwrap_or(i64::MAX);
+        let call = self.conn.call(give_up).at_most(latest);
+        let not_after = &NotAfter::new(&self.conn.clock, call);
         // Boxed, so that they do not enlarge the future of an exclusive attempt.
         match (self.config.mode, request.mode) {
             (Mode::Rows, Hold::Shared) => {
@@ -149,19 +150,19 @@ impl Store {
                         Hint::OwnRelease => &self.statements.reacquire,
                         Hint::Notified => &self.statements.take_turn,
                     };
-                    let query = || acquire_query(statement, request, not_after);
+                    let query = || acquire_query(statement, request, not_after.stamp());
                     let rows =
                         self.run_for(&request.owner, op, Does::Write, Purpose::Calls, give_up, query).await?;
                     if !rows.is_empty() {
-                        return self.tried(op, request, not_after, &rows);
+                        return self.tried(op, request, not_after.sent(), &rows);
                     }
                 }
-                let query = || acquire_query(&self.statements.acquire, request, not_after);
+                let query = || acquire_query(&self.statements.acquire, request, not_after.stamp());
                 let rows =
                     self.run_for(&request.owner, op, Does::Write, Purpose::Calls, give_up, query).await?;
-                self.tried(op, request, not_after, &rows)
+                self.tried(op, request, not_after.sent(), &rows)
             }
-            (Mode::Advisory, _) => self.attempt_lock(op, request, not_after, give_up).await,
+            (Mode::Advisory, _) => self.attempt_lock(op, request, not_after.stamp(), call.deadline()).await,
         }
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod advisory;
 pub(crate) mod calls;
 pub(crate) mod lookout;
+pub(crate) mod not_after;
 pub(crate) mod overdue;
 pub(crate) mod permits;
 #[cfg(leasehold_mutants)]

@@ -11,6 +11,7 @@ use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, strange};
 use crate::lease::calls::{Tried, acquire_query, granted_token};
+use crate::lease::not_after::NotAfter;
 use crate::lease::record::{Look, get};
 
 /// Rows are created for this many times the permits in demand, so that a crowd of callers needs few rounds.
@@ -21,20 +22,20 @@ fn texts(names: &[LeaseName]) -> Vec<String> {
 }
 
 impl Store {
-    /// With a `not_after` of zero it only decides, and an admitted request is [late](Tried::Late).
+    /// With the default `not_after` it only decides, and an admitted request is [late](Tried::Late).
     pub(crate) async fn attempt_permits(
         self: &Arc<Self>,
         op: &'static str,
         request: &AcquireRequest,
         permits: Permits,
-        not_after: i64,
+        not_after: &NotAfter<'_>,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
         let semaphore = Semaphore::of(&request.name).ok_or_else(|| strange(op, Does::Read))?;
         let names = semaphore.permits(permits.span);
         let query = || {
-            let query =
-                acquire_query(&self.statements.acquire_permits, request, not_after).bind(texts(&names));
+            let query = acquire_query(&self.statements.acquire_permits, request, not_after.stamp())
+                .bind(texts(&names));
             // Far above any limit, and small enough for the statement to add them up.
             let numbers =
                 [permits.count, permits.capacity, permits.usable, permits.spared].map(|n| n.min(1 << 24));
@@ -44,7 +45,7 @@ impl Store {
         };
         let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
-        let missed = self.late_or_raced(op, row, not_after)?;
+        let missed = self.late_or_raced(op, row, not_after.sent())?;
         if let Some(granted) = get::<Option<Vec<String>>>(op, row, "names")? {
             let mut claims = granted.iter().zip(get::<Vec<i64>>(op, row, "tokens")?).map(|(name, token)| {
                 let mut grant = Grant::of(request, granted_token(op, token)?);
@@ -80,7 +81,7 @@ impl Store {
         permits: Permits,
     ) -> Result<Duration, BackendError> {
         let request = AcquireRequest::new(claim.name.clone(), claim.owner, Duration::ZERO, self.now());
-        Ok(match self.attempt_permits(op, &request, permits, 0, self.give_up()).await? {
+        Ok(match self.attempt_permits(op, &request, permits, &NotAfter::default(), self.give_up()).await? {
             Tried::Held(seen) => seen.remaining.unwrap_or(QueueEntry::TTL_MAX).max(Duration::from_millis(1)),
             _ => Duration::ZERO,
         })

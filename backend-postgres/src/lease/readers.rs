@@ -9,6 +9,7 @@ use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, strange};
 use crate::lease::calls::{Tried, acquire_query, granted_token};
+use crate::lease::not_after::NotAfter;
 use crate::lease::record::{Look, get};
 
 impl Store {
@@ -16,16 +17,16 @@ impl Store {
         self: &Arc<Self>,
         op: &'static str,
         request: &AcquireRequest,
-        not_after: i64,
+        not_after: &NotAfter<'_>,
         give_up: BootTime,
     ) -> Result<Tried, BackendError> {
         let query = || {
-            let query = acquire_query(&self.statements.acquire_reader, request, not_after);
+            let query = acquire_query(&self.statements.acquire_reader, request, not_after.stamp());
             query.bind(OwnerId::random().as_bytes().to_vec()).bind(self.channel.clone())
         };
         let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
-        let missed = self.late_or_raced(op, row, not_after)?;
+        let missed = self.late_or_raced(op, row, not_after.sent())?;
         if let Some(token) = get(op, row, "granted")? {
             return granted_token(op, token).map(Tried::Granted);
         }

@@ -33,10 +33,9 @@ impl Store {
         give_up: BootTime,
         call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
     ) -> Result<T, BackendError> {
-        let started = self.now();
         let mut detaching = Detaching { call: None, io: self.context.io() };
-        let done = self.conn.pace.task(give_up, detaching.call.insert(Box::pin(call))).await;
-        let done = done.ok_or_else(|| self.conn.unanswered(op, Does::Write, started, give_up))?;
+        let done = self.conn.call(give_up).task(detaching.call.insert(Box::pin(call))).await;
+        let done = done.map_err(|expired| expired.error(ERRORS, op, Does::Write))?;
         detaching.call = None;
         done
     }
@@ -69,12 +68,11 @@ impl Store {
         let failure = {
             let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
             let wanted = std::pin::pin!(seat.wanted.notified());
-            match self.conn.pace.request(end, select(running, wanted)).await {
-                Some(Either::Left((Ok(rows), _))) => {
-                    self.conn.pace.answered(started, self.now());
-                    return Ok(Some(rows));
-                }
-                Some(Either::Left((Err(failure), _))) => Some(failure),
+            let asking = std::pin::pin!(select(running, wanted));
+            match self.conn.call(end).request(asking, |first| matches!(first, Either::Left((Ok(_), _)))).await
+            {
+                Ok(Either::Left((Ok(rows), _))) => return Ok(Some(rows)),
+                Ok(Either::Left((Err(failure), _))) => Some(failure),
                 _ => None,
             }
         };

@@ -1,5 +1,6 @@
 //! Statements on the connection that holds an owner's [bell](crate::wait::ringing).
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -67,21 +68,19 @@ impl Store {
         self.conn.refuse_closed(op)?;
         let mut taken = bell.taken.take().ok_or_else(|| ERRORS.closed(op))?;
         self.sent.fetch_add(1, Ordering::Relaxed);
-        let (sent_at, give_up) = (self.now(), self.conn.pace.deadline(give_up));
-        let answer = self.conn.pace.request(give_up, taken.session().run(op, does, query)).await;
+        let answer =
+            self.conn.call(give_up).request(pin!(taken.session().run(op, does, query)), Result::is_ok).await;
         let spoiled = match &answer {
-            Some(Ok(_)) => Spoiled::No,
-            Some(Err(failure)) => failure.spoiled,
-            None => Spoiled::All,
+            Ok(Ok(_)) => Spoiled::No,
+            Ok(Err(failure)) => failure.spoiled,
+            Err(_) => Spoiled::All,
         };
         bell.taken = Some(taken).filter(|_| spoiled == Spoiled::No);
         if spoiled == Spoiled::All {
             self.give_up_idle();
         }
-        let answer = answer.ok_or_else(|| self.conn.unanswered(op, does, sent_at, give_up))?;
-        let rows = answer.map_err(|failure| failure.error.without_secret(self.config.password.as_ref()))?;
-        self.conn.pace.answered(sent_at, self.now());
-        Ok(rows)
+        let answer = answer.map_err(|expired| expired.error(ERRORS, op, does))?;
+        answer.map_err(|failure| failure.error.without_secret(self.config.password.as_ref()))
     }
 
     /// Blocks on the bell `key` for one slice. Returns the caller's own bell, and whether the other has rung.

@@ -3,6 +3,7 @@
 use std::pin::pin;
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::call::Expired;
 use leasehold_core::BootTime;
 use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
@@ -10,7 +11,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::conn::connector::Connector;
 use crate::conn::session::Failure;
-use crate::error::Does;
+use crate::error::{Does, ERRORS};
 use crate::statements::PgQuery;
 use crate::wait::heartbeats::{Heartbeat, LOCKS_MAX};
 
@@ -87,10 +88,11 @@ impl ListenerCalls {
         let (answer, answered) = oneshot::channel();
         let (calls, _) = self.0.lock().clone()?;
         calls.try_send(Call { op, does, give_up, query, answer }).ok()?;
-        let started = conn.now();
-        match conn.pace.task(give_up, answered).await {
-            Some(Ok(answer)) => answer,
-            _ => Some(Err(Failure::unanswered(conn.unanswered(op, does, started, give_up)))),
-        }
+        let expired = match conn.call(give_up).task(answered).await {
+            Ok(Ok(answer)) => return answer,
+            Ok(Err(_)) => Expired::Stopped,
+            Err(expired) => expired,
+        };
+        Some(Err(Failure::unanswered(expired.error(ERRORS, op, does))))
     }
 }

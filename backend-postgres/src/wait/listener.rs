@@ -52,20 +52,12 @@ impl Connection {
         query: PgQuery,
     ) -> Result<Vec<PgRow>, Failure> {
         store.sent.fetch_add(1, Ordering::Relaxed);
-        let (sent_at, give_up) = (store.now(), store.conn.pace.deadline(give_up));
-        let (limit, in_flight) = (give_up.since(sent_at), store.conn.abandoned.in_flight(self.process));
-        match store.conn.pace.request(give_up, self.listener.fetch_all(query)).await {
-            Some(result) => {
-                in_flight.answered();
-                let rows = result.map_err(|e| Failure::of(op, does, e))?;
-                store.conn.pace.answered(sent_at, store.now());
-                Ok(rows)
-            }
-            None => {
-                drop(in_flight);
-                Err(Failure::unanswered(ERRORS.timed_out(op, does, limit)))
-            }
-        }
+        let in_flight = store.conn.abandoned.in_flight(self.process);
+        let answer =
+            store.conn.call(give_up).request(pin!(self.listener.fetch_all(query)), Result::is_ok).await;
+        let result = answer.map_err(|expired| Failure::unanswered(expired.error(ERRORS, op, does)))?;
+        in_flight.answered();
+        result.map_err(|e| Failure::of(op, does, e))
     }
 
     async fn call(&mut self, store: &Store, call: Call) -> Result<(), BackendError> {
@@ -146,7 +138,9 @@ impl Listener for Connection {
     async fn ping(&mut self, store: &Store) -> Result<(), BackendError> {
         let query = if self.may_see_room { store.statements.room.query() } else { sqlx::query("SELECT 1") };
         let limit = store.config.op_timeout;
-        match store.conn.pace.request(store.give_up(), self.listener.fetch_all(query)).await {
+        let answer =
+            store.conn.call(store.give_up()).request(pin!(self.listener.fetch_all(query)), |_| false).await;
+        match answer.ok() {
             Some(Ok(rows)) => store.hub.set_crowded(store.is_crowded(&rows, true)),
             Some(Err(e)) if self.may_see_room && spoils(&e) == Spoiled::No => {
                 self.may_see_room = false;
