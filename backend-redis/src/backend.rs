@@ -103,6 +103,7 @@ impl RedisBackend {
     /// # Cancel safety
     /// Nothing is written to the store.
     pub async fn connect(config: RedisConfig, context: BackendContext) -> Result<Self, BackendError> {
+        context.report_timeouts(config.connect_timeout, config.op_timeout);
         config.validate()?;
         if let Some((store, cluster)) = Cluster::connect(&config, &context).await? {
             return Ok(RedisBackend { store, cluster: Some(cluster) });

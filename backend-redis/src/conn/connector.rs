@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::reconnect::{of_attempt, open_on_runtime};
 use leasehold_backend_common::{Pace, ServerClock, WithoutSecret as _};
@@ -134,7 +135,7 @@ impl Connector {
     ) -> Result<Wire, BackendError> {
         let give_up = self.now() + config.connect_timeout;
         let opening = Box::pin(Wire::open(op, way, config, look, &self.clock, &self.context, wakeups));
-        match self.pace.handshake(config.connect_timeout, opening).await {
+        match Call::within(&self.pace, config.connect_timeout).handshake(opening).await {
             Some(opened) => opened,
             // Sleeps end at once when the watchdog has stopped.
             None if self.now() < give_up => Err(closed(op)),
@@ -167,7 +168,7 @@ impl Connector {
         // Dropping the set aborts the task.
         let mut task = JoinSet::new();
         task.spawn_on(opening, &runtime);
-        Some(match self.pace.task(limit, task.join_next()).await.flatten() {
+        Some(match Call::until(&self.pace, limit).task(task.join_next()).await.ok().flatten() {
             Some(Ok(opened)) => opened,
             Some(Err(e)) if e.is_panic() => return None,
             None if self.now() >= limit => {

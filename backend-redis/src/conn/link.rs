@@ -11,6 +11,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::{Either, select};
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::reconnect::Reconnect;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
 use parking_lot::Mutex;
@@ -124,7 +125,7 @@ impl Link {
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
         let revived = Box::pin(revived(silent, &conn.context));
-        match conn.pace.task(give_up, select(made, revived)).await {
+        match Call::until(&conn.pace, give_up).task(select(made, revived)).await.ok() {
             Some(Either::Left((made, _))) => made,
             Some(Either::Right((wire, made))) => {
                 drop(made);

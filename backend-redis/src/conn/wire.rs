@@ -12,6 +12,7 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
+use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
 use leasehold_backend_common::{Pace, Secret, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
@@ -324,26 +325,21 @@ impl Wire {
         give_up: BootTime,
         pace: &Pace,
     ) -> Result<Value, Unanswered> {
-        let (context, give_up) = (pace.context(), pace.deadline(give_up));
-        let sent_at = context.now();
-        let mut counted = Counted::new(self, context, sent_at);
-        let answer = context.timeout_at(give_up, call).await;
-        let now = context.now();
-        match answer {
-            Some(Ok(value)) => {
+        let context = pace.context();
+        let mut counted = Counted::new(self, context, context.now());
+        match Call::until(pace, give_up).request(pin!(call), Result::is_ok).await {
+            Ok(Ok(value)) => {
                 counted.is_answered = true;
-                pace.answered(sent_at, now);
-                self.heard(now);
+                self.heard(context.now());
                 Ok(value)
             }
-            Some(Err(e)) => {
+            Ok(Err(e)) => {
                 // Whatever it was, answers may be out of step now.
                 self.close();
                 Err(Unanswered::Broken(e))
             }
-            // Sleeps end at once when the watchdog has stopped.
-            None if now < give_up => Err(Unanswered::Stopped),
-            None => Err(Unanswered::TimedOut { after: give_up.since(sent_at) }),
+            Err(Expired::Stopped) => Err(Unanswered::Stopped),
+            Err(Expired::TimedOut(after)) => Err(Unanswered::TimedOut { after }),
         }
     }
 }

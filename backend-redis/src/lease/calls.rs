@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, Grant, HolderView,
     LeaseName, LostCause, Mode, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore, Token, TokenError,
@@ -49,7 +50,7 @@ impl Store {
         let record = record::held(&request.owner, acquired_ms, &request.holder_info);
         for _ in 0..DATINGS_MAX {
             // On a slow link, connecting or loading the script may have used up the first date.
-            let give_up = self.conn.pace.deadline(give_up).min(began + request.store_ttl);
+            let give_up = Call::until(&self.conn.pace, give_up).at_most(began + request.store_ttl).deadline();
             let mut run = self.begin_attempt(request, record.len());
             run.arg(&record).arg(millis(request.store_ttl)).arg(not_after(&self.conn.clock, give_up));
             // What an ordinary grant does without: every argument costs the server time.

@@ -20,3 +20,4 @@ mod quorum;
 mod reading;
 mod record_cli;
 mod scans;
+mod timeouts;
