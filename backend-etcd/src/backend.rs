@@ -68,6 +68,7 @@ impl EtcdBackend {
     /// # Cancel safety
     /// At most the token key is written.
     pub async fn connect(config: EtcdConfig, context: BackendContext) -> Result<Self, BackendError> {
+        context.report_timeouts(config.connect_timeout, config.op_timeout);
         Ok(EtcdBackend { store: Store::connect(config, context).await? })
     }
 

@@ -40,6 +40,7 @@ use etcd_client::{
 use futures_util::future::{Either, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendContext, BackendError, BootTime, Effect, ErrorKind};
 use tokio::sync::Semaphore;
@@ -176,7 +177,7 @@ impl Link {
     ) -> Result<T, BackendError> {
         let working = self.context.io().spawn(work);
         let _abort = AbortOnDrop(working.abort_handle());
-        self.members.pace.follow(working).await.map_err(|_| stopped(op, Does::Read))
+        Call::new(&self.members.pace).follow(working).await.map_err(|_| stopped(op, Does::Read))
     }
 
     /// A transaction.
@@ -220,15 +221,13 @@ impl Link {
         let mut kv = kv.max_decoding_message_size(REPLY_MAX);
         self.count();
         let answer = pin!(kv.txn(txn.clone()));
-        let sent = self.now();
-        let patience = self.members.pace.deadline(give_up).min(sent + conn.hung_after());
-        let effect = match self.context.timeout_at(patience, answer).await {
-            Some(Ok(answer)) if self.members.check(answer.header()).is_ok() => {
+        let call = Call::until(&self.members.pace, give_up).at_most(self.now() + conn.hung_after());
+        let effect = match call.request(answer, Result::is_ok).await {
+            Ok(Ok(answer)) if self.members.check(answer.header()).is_ok() => {
                 using.answered();
-                self.members.pace.answered(sent, self.now());
                 return Ok(answer);
             }
-            Some(Err(error)) => match native(op, does, error) {
+            Ok(Err(error)) => match native(op, does, error) {
                 Failure::Error(error) => error.effect(),
                 Failure::LeaseGone => Effect::None,
             },
@@ -290,7 +289,7 @@ impl Link {
         self.refuse_closed(op)?;
         let mut conn = self.members.current().ok_or_else(|| ERRORS.closed(op))?;
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let (started, give_up) = (self.now(), self.members.pace.deadline(give_up));
+        let (started, give_up) = (self.now(), Call::until(&self.members.pace, give_up).deadline());
         let mut copies = Copies { link: self, conn: Arc::clone(&conn), sent: started, is_open: true };
         let flights = FuturesUnordered::new();
         let mut flights = pin!(flights);

@@ -27,6 +27,7 @@ use etcd_client::{
 use futures_util::StreamExt;
 use futures_util::future::{join, select};
 use futures_util::stream::FuturesUnordered;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::{AbortOnDrop, slept_until};
 use leasehold_backend_common::{Pace, Stamp, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
@@ -368,11 +369,12 @@ impl Members {
         let (url, options) = target(&self.config, at)?;
         let (pace, limit) = (Arc::clone(&self.pace), self.config.connect_timeout);
         let dialing = Box::pin(dial(url, options));
-        let opening = self.context.io().spawn(async move { pace.handshake(limit, dialing).await });
+        let opening =
+            self.context.io().spawn(async move { Call::within(&pace, limit).handshake(dialing).await });
         // A member that is frozen would keep it for ever.
         let _abort = AbortOnDrop(opening.abort_handle());
         let started = self.context.now();
-        let (client, status, is_proxy) = match self.pace.task(give_up, opening).await {
+        let (client, status, is_proxy) = match Call::until(&self.pace, give_up).task(opening).await.ok() {
             Some(Ok(Some(Ok(opened)))) => opened,
             Some(Ok(Some(Err(error)))) => {
                 let has_no_leader = has_no_leader(&error);

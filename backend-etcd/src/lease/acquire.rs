@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
+use leasehold_backend_common::turns::Priority;
 use leasehold_backend_common::validate;
 use leasehold_core::{
     AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Mode, Token,
@@ -234,7 +235,7 @@ impl Store {
             place,
             request.mode,
         ));
-        let answered = match link.write(OP, &key, txn, give_up).await {
+        let answered = match link.write(OP, Priority::New, &key, txn, give_up).await {
             Ok(answered) => answered,
             Err(Failure::LeaseGone) => {
                 match seat {

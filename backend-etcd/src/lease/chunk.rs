@@ -28,6 +28,7 @@
 //! * A key is moved to a chunk, and the answer is lost: its seat is kept ([`crate::lease::table::Moving`]).
 
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -35,6 +36,7 @@ use std::time::Duration;
 use etcd_client::{
     LeaseKeepAliveResponse, LeaseKeepAliveStream, LeaseKeeper, LeaseTimeToLiveOptions, ResponseHeader,
 };
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use parking_lot::Mutex;
@@ -273,11 +275,11 @@ impl Chunk {
             link.count();
             let sent = link.now();
             // A stream that is slow is left: its answer would be taken for that to a later question.
-            let patience = link.members.pace.deadline(give_up).min(sent + hung_after);
-            if let Some(Ok(Some(answer))) = link.context.timeout_at(patience, stream.exchange()).await
+            let call = Call::until(&link.members.pace, give_up).at_most(sent + hung_after);
+            let answer = call.request(pin!(stream.exchange()), |answer| matches!(answer, Ok(Some(_)))).await;
+            if let Ok(Ok(Some(answer))) = answer
                 && link.members.check(answer.header()).is_ok()
             {
-                link.members.pace.answered(sent, link.now());
                 if answer.ttl() <= 0 {
                     return Err(self.gone());
                 }

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{PutOptions, Txn, TxnOp, TxnOpResponse};
+use leasehold_backend_common::turns::Priority;
 use leasehold_core::{
     BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo, LeaseName, Mode, OwnerId, ReleaseRequest,
     Released,
@@ -233,7 +234,7 @@ impl Store {
         give_up: BootTime,
     ) -> Result<Ended, BackendError> {
         let txn = Txn::new().when(compares).and_then(then).or_else([TxnOp::get(key, None)]);
-        let answered = self.link.write(op, key, txn, give_up).await.or_error(op)?;
+        let answered = self.link.write(op, Priority::Release, key, txn, give_up).await.or_error(op)?;
         if answered.response.succeeded() {
             return Ok(Ended::Done);
         }

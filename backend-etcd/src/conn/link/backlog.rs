@@ -5,7 +5,7 @@ use leasehold_backend_common::combine::Combiner;
 use leasehold_core::{BackendError, BootTime};
 use tokio::sync::oneshot;
 
-pub(super) type Backlog = Combiner<Call, 2>;
+pub(super) type Backlog = Combiner<Queued, 2>;
 
 /// The result of one call.
 pub(crate) struct Applied {
@@ -16,11 +16,13 @@ pub(crate) struct Applied {
     pub(crate) may_come_again: bool,
 }
 
-pub(super) struct Call {
+pub(super) struct Queued {
     pub(super) op: &'static str,
     pub(super) key: String,
     pub(super) txn: Txn,
     pub(super) give_up: BootTime,
+    /// Taken when the call is sent. A caller that gives up closes it first.
+    pub(super) admit: Option<oneshot::Sender<()>>,
     pub(super) reply: oneshot::Sender<Reply>,
 }
 

@@ -8,13 +8,15 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
+use leasehold_backend_common::call::Call;
+use leasehold_backend_common::turns::Priority;
 use leasehold_core::{BackendError, BootTime, Effect};
 use tokio::sync::oneshot;
 
 use crate::SCHEME;
-use crate::conn::link::backlog::{Applied, Backlog, Call, Reply};
+use crate::conn::link::backlog::{Applied, Backlog, Queued, Reply};
 use crate::conn::link::{Answered, Link};
-use crate::error::{Does, Failure, stopped, timed_out};
+use crate::error::{Does, ERRORS, Failure, stopped, timed_out};
 
 /// Calls in one transaction. They and their own operations share the server's `--max-txn-ops` of 128.
 const CALLS_MAX: usize = 48;
@@ -30,7 +32,7 @@ impl From<Answered<TxnResponse>> for Applied {
 }
 
 /// The next calls whose callers still wait, with no key twice. None ends the sender.
-fn pop(combiner: &Backlog) -> Option<Vec<Call>> {
+fn pop(combiner: &Backlog) -> Option<Vec<Queued>> {
     let mut keys = HashSet::new();
     combiner
         .pop(|call| !call.reply.is_closed(), |call| keys.len() < CALLS_MAX && keys.insert(call.key.clone()))
@@ -41,15 +43,19 @@ impl Link {
     pub(crate) async fn write(
         self: &Arc<Self>,
         op: &'static str,
+        priority: Priority,
         key: &str,
         txn: Txn,
         give_up: BootTime,
     ) -> Result<Applied, Failure> {
-        if let Some(_permit) = self.combiner.direct() {
+        let (pace, permit) = (&self.members.pace, self.combiner.direct());
+        // On a slow link, the backlog can take seconds.
+        if permit.is_some() || (priority == Priority::Release && !pace.allowance().is_zero()) {
             return self.txn(op, Does::Guarded, give_up, txn).await.map(Applied::from);
         }
-        let (started, (reply, replied)) = (self.now(), oneshot::channel());
-        if self.combiner.push(Call { op, key: key.to_owned(), txn, give_up, reply }) {
+        let (started, (reply, mut replied)) = (self.now(), oneshot::channel());
+        let (admit, mut admitted) = oneshot::channel();
+        if self.combiner.push(Queued { op, key: key.to_owned(), txn, give_up, admit: Some(admit), reply }) {
             let link = Arc::clone(self);
             self.context.io().spawn(async move {
                 while let Some(calls) = pop(&link.combiner) {
@@ -57,7 +63,21 @@ impl Link {
                 }
             });
         }
-        match self.members.pace.task(give_up, replied).await {
+        let call = Call::until(pace, give_up);
+        let reply = match call.queue(priority, &mut replied).await {
+            Ok(reply) => Some(reply),
+            Err(unserved) => {
+                admitted.close();
+                admitted.try_recv().map_err(|_| unserved.error(ERRORS, op))?;
+                // Its transaction is under way, and has a timeout of its own.
+                self.context.restart_timeouts(self.now());
+                call.task(replied).await.ok()
+            }
+        };
+        if reply.is_some() && !pace.allowance().is_zero() {
+            self.context.restart_timeouts(self.now());
+        }
+        match reply {
             Some(Ok(Reply::Applied(applied))) => Ok(*applied),
             Some(Ok(Reply::Failed(error))) => Err(error.into()),
             Some(Ok(Reply::SendAlone(txn))) => {
@@ -68,7 +88,8 @@ impl Link {
         }
     }
 
-    async fn send_combined(&self, calls: Vec<Call>) {
+    async fn send_combined(&self, mut calls: Vec<Queued>) {
+        calls.retain_mut(|call| call.admit.take().is_some_and(|admit| admit.send(()).is_ok()));
         let Some(last) = calls.iter().max_by_key(|call| call.give_up) else { return };
         let nested: Vec<TxnOp> = calls.iter().map(|call| TxnOp::txn(call.txn.clone())).collect();
         // A caller that has gone treats the outcome as unknown, so replies may be dropped.
