@@ -62,6 +62,7 @@ impl ZkBackend {
     /// # Cancel safety
     /// At most the store's own nodes are created.
     pub async fn connect(config: ZkConfig, context: BackendContext) -> Result<Self, BackendError> {
+        context.report_timeouts(config.connect_timeout, config.op_timeout);
         Ok(ZkBackend { store: Store::connect(config, context, Self::PROFILE).await? })
     }
 

@@ -29,6 +29,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select};
+use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_backend_common::{Pace, WithoutSecret};
 use leasehold_core::{BackendContext, BackendError, Backoff, BootTime, events};
@@ -158,11 +159,10 @@ impl Link {
         call: impl Future<Output = Result<T, zookeeper_client::Error>>,
     ) -> Result<T, Failure> {
         use zookeeper_client::Error::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
-        let sent = self.now();
-        let answer = self.within(op, does, give_up, call).await?;
-        if matches!(answer, Ok(_) | Err(BadVersion | NoAuth | NoNode | NodeExists | NotEmpty)) {
-            self.pace.answered(sent, self.now());
-        }
+        let is_answer = |answer: &Result<T, _>| {
+            matches!(answer, Ok(_) | Err(BadVersion | NoAuth | NoNode | NodeExists | NotEmpty))
+        };
+        let answer = self.request(op, does, give_up, call, is_answer).await?;
         answer.map_err(|error| self.told(op, does, error))
     }
 
@@ -188,25 +188,35 @@ impl Link {
         give_up: BootTime,
         call: impl Future<Output = T>,
     ) -> Result<T, Failure> {
+        self.request(op, does, give_up, call, |_| false).await
+    }
+
+    async fn request<T>(
+        &self,
+        op: &'static str,
+        does: Does,
+        give_up: BootTime,
+        call: impl Future<Output = T>,
+        is_answer: impl FnOnce(&T) -> bool,
+    ) -> Result<T, Failure> {
         self.refuse_closed(op)?;
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let started = self.now();
         // The client reads some answers without a look at their length.
-        let call = AssertUnwindSafe(call).catch_unwind();
-        match self.pace.request(give_up, pin!(call)).await {
-            Some(Ok(answer)) => Ok(answer),
-            Some(Err(_panic)) => Err(unreadable(op, does).into()),
-            None => {
+        let call = pin!(AssertUnwindSafe(call).catch_unwind());
+        match Call::until(&self.pace, give_up)
+            .request(call, |output| output.as_ref().is_ok_and(is_answer))
+            .await
+        {
+            Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(_panic)) => Err(unreadable(op, does).into()),
+            Err(expired) => {
                 self.unanswered.notify_one();
-                let now = self.now();
-                // Sleeps end early only when the watchdog has stopped.
-                let error = if now < give_up {
-                    ERRORS.stopped(op, does)
-                } else if op == CONNECT {
+                let error = match expired {
                     // Its steps have one limit, which the user set. No lease depends on what they write.
-                    ERRORS.timed_out(op, Does::Read, self.config.connect_timeout)
-                } else {
-                    ERRORS.timed_out(op, does, now.since(started))
+                    Expired::TimedOut(_) if op == CONNECT => {
+                        ERRORS.timed_out(op, Does::Read, self.config.connect_timeout)
+                    }
+                    _ => expired.error(ERRORS, op, does),
                 };
                 Err(error.into())
             }
@@ -241,7 +251,8 @@ impl Link {
             }
             let began = self.now();
             let opening = select(Box::pin(self.open(wanted)), Box::pin(self.measure(give_up)));
-            let opened = self.pace.task(give_up, opening).await.map(|first| first.factor_first().0);
+            let opened =
+                Call::until(&self.pace, give_up).task(opening).await.ok().map(|first| first.factor_first().0);
             if matches!(opened, Some(Some(Ok(_)))) {
                 self.pace.answered(began, self.now());
             }

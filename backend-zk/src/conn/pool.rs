@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::reconnect::of_attempt;
 use leasehold_core::{BackendError, BootTime, ErrorKind, events};
 use parking_lot::Mutex;
@@ -241,8 +242,7 @@ impl Pool {
         // On the I/O thread: a caller that is not polled any more would keep the session from everybody.
         let making = class.make(Arc::clone(link), op, key, ttl, self.slack, give_up);
         // An error means that the I/O runtime is gone.
-        let made = link
-            .pace
+        let made = Call::new(&link.pace)
             .follow(link.context.io().spawn(making))
             .await
             .map_err(|_| ERRORS.stopped(op, Does::Read))?;
