@@ -59,6 +59,7 @@ pub async fn connect(
     config: KubernetesConfig,
     context: BackendContext,
 ) -> Result<RecordBackend, BackendError> {
+    context.report_timeouts(config.connect_timeout, config.op_timeout);
     config.validate()?;
     let options = config.options();
     let access = Arc::new(credentials::Access::load(config, &context).await?);

@@ -94,7 +94,7 @@ impl S3Config {
     /// The default of `connect_timeout`.
     pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
     /// The default of `op_timeout`.
-    pub const OP_TIMEOUT: Duration = timeout::OP;
+    pub const OP_TIMEOUT: Duration = timeout::HTTP_OP;
     /// The parameters of a URL.
     pub const PARAMS: &'static [&'static str] = &[
         "endpoint",

@@ -54,6 +54,7 @@ pub const SCHEMES: &[&str] = &["s3"];
 /// # Cancel safety
 /// If the future is dropped, that object may have been written.
 pub async fn connect(config: S3Config, context: BackendContext) -> Result<RecordBackend, BackendError> {
+    context.report_timeouts(config.connect_timeout, config.op_timeout);
     let options = config.options();
     let shared = Arc::new(bucket::Shared::new(config, &context)?);
     let probe = Arc::new(tokio::sync::Mutex::new(probe::Probe::new(context.may_create())));

@@ -13,7 +13,7 @@ use super::*;
 const LEAD: Duration = Duration::from_secs(8);
 const BRIEF: Duration = Duration::from_secs(5);
 const SLOW_FOR: Duration = Duration::from_secs(45);
-const DELAY: Duration = Duration::from_millis(1_100);
+const DELAY: Duration = Duration::from_millis(2_500);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {

@@ -203,7 +203,7 @@ const PARAMS: &[Param] = &[
     param("Kubernetes", "queue", FLAG, "`0`", "serves waiters in order; each then writes every two seconds"),
     param("Kubernetes", "skew", TIME, "`1s`", SKEW),
     param("Kubernetes", "connections", "1 to 1000", "`4`", POOL_AND_RENEWALS),
-    param("Kubernetes", "op_timeout", TIME, "`2s`", ONE_REQUEST),
+    param("Kubernetes", "op_timeout", TIME, "`5s`", ONE_REQUEST),
     param(
         "S3",
         "endpoint",
@@ -222,7 +222,7 @@ const PARAMS: &[Param] = &[
     param("S3", "skew", TIME, "`1s`", SKEW),
     param("S3", "poll_interval", TIME, "`500ms`", "the longest pause between two reads of a waiter"),
     param("S3", "connections", "1 to 1000", "`8`", POOL_AND_RENEWALS),
-    param("S3", "op_timeout", TIME, "`2s`", ONE_REQUEST),
+    param("S3", "op_timeout", TIME, "`5s`", ONE_REQUEST),
     param(
         "S3",
         "password_file",
