@@ -168,7 +168,10 @@ impl Acquiring<'_> {
         };
         let history = admission.repeat(&mut waited, prepare).await?;
         // A longer outage is reported, and `admission` decides whether the wait continues.
-        let settings = Settings::new().holder(self.holder.clone()).outage_limit(self.op_timeout);
+        let mut settings = Settings::new().holder(self.holder.clone()).outage_limit(self.op_timeout);
+        if !admission.is_timeout_given || admission.waits_through_outages {
+            settings = settings.outlasting_denials();
+        }
         let lock = client.lock(&args.name).settings(settings);
         let wait =
             async |waited| self.wait_for(lock.clone().wait(admission.wait.saturating_sub(waited))).await;

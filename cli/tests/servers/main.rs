@@ -22,3 +22,4 @@ mod quorum;
 mod reading;
 mod record_cli;
 mod scans;
+mod timeouts;

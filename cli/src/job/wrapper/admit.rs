@@ -5,7 +5,13 @@ use std::time::Duration;
 use super::Wrapper;
 use super::systemd::Phase;
 use crate::context::admission::Admission;
+use crate::job::args::RunArgs;
 use crate::output::exit::Failure;
+
+/// Whether an outage may take the whole wait, from the first connection on.
+pub(super) fn waits_through_outages(args: &RunArgs, op_timeout: Duration) -> bool {
+    args.is_election || args.wait.is_some_and(|wait| wait > op_timeout)
+}
 
 impl Wrapper<'_> {
     /// Repeats `step` with backoff while waiting can help. `waited` is the part of `--wait` that such tries have used.
@@ -21,9 +27,8 @@ impl Wrapper<'_> {
         self.admission().repeat_pausing(waited, step, pause).await
     }
 
-    /// Whether an outage may take the whole wait, from the first connection on.
     pub(super) fn waits_through_outages(&self) -> bool {
-        self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.op_timeout)
+        waits_through_outages(self.args, self.op_timeout)
     }
 
     /// The store has refused or granted the name.
