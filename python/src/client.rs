@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold::{PendingWrite, Registry, StoreUrl, Watchdog, WriteKind};
+use leasehold::{Registry, StoreUrl, Watchdog};
 use pyo3::prelude::*;
 
 use crate::call::{Bell, Call};
@@ -56,7 +56,7 @@ impl Client {
     fn has_pending_writes(&self) -> bool {
         let connection = self.connection.get().ok().and_then(|connection| locked(connection).clone());
         let client = connection.and_then(|connection| connection.peek());
-        client.is_some_and(|client| client.pending_writes().iter().any(is_awaited))
+        client.is_some_and(|client| client.pending_writes().iter().any(|write| write.kind.delays_exit()))
     }
 
     /// Waits for the pending writes, as long as `timeout` allows. With `and_close`, the next call connects again.
@@ -75,15 +75,11 @@ impl Client {
             let left = client.flush(limit).await;
             if and_close {
                 client.shutdown(Duration::ZERO).await;
-            } else if let Some(first) = left.iter().find(|write| is_awaited(write)) {
-                let pending = left.iter().filter(|write| is_awaited(write)).count();
+            } else if let Some(first) = left.iter().find(|write| write.kind.delays_exit()) {
+                let pending = left.iter().filter(|write| write.kind.delays_exit()).count();
                 tracing::warn!(target: "leasehold::python", pending, "exiting without {first}");
             }
             Ok(())
         })
     }
-}
-
-fn is_awaited(write: &PendingWrite) -> bool {
-    matches!(write.kind, WriteKind::Record | WriteKind::Release)
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use leasehold_backend_common::task::slept_until;
+use leasehold_core::backend::Retry;
 
 use crate::conn::session::Key;
 use crate::core::Store;
@@ -15,9 +15,6 @@ use crate::error::Failure;
 use crate::lease::table::Entry;
 
 const OP: &str = "end";
-/// The longest outage after which a node is still deleted.
-const OUTAGE_MAX: Duration = Duration::from_secs(300);
-const PAUSE: Duration = Duration::from_secs(1);
 
 impl Store {
     /// Forgets an entry whose session is of no use, and deletes its node through another session when the servers respond.
@@ -32,7 +29,7 @@ impl Store {
 }
 
 async fn delete(store: Weak<Store>, key: Key, path: String) {
-    let mut first = None;
+    let mut retry = Retry::of_leftover();
     while let Some(store) = store.upgrade().filter(|store| !store.link.is_closed()) {
         let (link, tried) = (&store.link, store.link.now());
         let give_up = link.give_up(Duration::MAX);
@@ -45,10 +42,9 @@ async fn delete(store: Weak<Store>, key: Key, path: String) {
             Err(Failure::Error(error)) => error.is_outage(),
             other => matches!(other, Err(Failure::SessionOver)),
         };
-        let is_late = tried.since(*first.get_or_insert(tried)) >= OUTAGE_MAX;
         let context = link.context.clone();
         drop(store);
-        if !may_stand || is_late || !slept_until(&context, tried + PAUSE).await {
+        if !may_stand || !retry.pause(&context, tried).await {
             return;
         }
     }

@@ -13,6 +13,7 @@ pub(crate) mod reader_list;
 pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod request_timeout;
+pub(crate) mod retry;
 pub(crate) mod semaphore;
 pub(crate) mod store_timeouts;
 pub(crate) mod timers;

@@ -21,6 +21,7 @@ use futures_util::future::{BoxFuture, poll_immediate};
 use tokio::sync::watch;
 
 use crate::kit::backoff::Backoff;
+use crate::kit::retry::Retry;
 use crate::types::sync::MutexExt;
 use crate::{AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter};
 
@@ -30,11 +31,8 @@ const EXPIRY_STEP: Duration = Duration::from_millis(1);
 const FLUSH_LIMIT: Duration = Duration::from_millis(500);
 /// The first pause after a failed refresh. It doubles up to the usual interval, so that a busy store gets no extra writes.
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
-/// For how long a join without a response is expected to arrive.
-const LATE_JOIN_LIMIT: Duration = Duration::from_secs(300);
-/// The pause between two removals of such an entry: at least this, and this fraction of the outage.
+/// The time that a store gets to apply a join without a response, before each removal of its entry.
 const LATE_JOIN_PAUSE: Duration = Duration::from_millis(500);
-const LATE_JOIN_PAUSE_DIVISOR: u32 = 64;
 
 /// The eight characters that stand for an owner in a queue and in notifications: the start of its ID in hexadecimal.
 pub fn queue_ticket(owner: &OwnerId) -> String {
@@ -88,24 +86,19 @@ impl QueueEntries {
 
     /// Removes the entry that a late join may create, unless its owner has joined again.
     async fn remove_late(self: Arc<Self>, queue: Arc<dyn WaitQueue>, claim: Claim, context: BackendContext) {
-        let began = context.now();
+        let mut retry = Retry::of_leftover();
         // The first removal that succeeds may have been sent during the outage too, and may have overtaken the join.
-        let mut removals = 0;
-        while removals < 2 {
-            let outage = context.now().since(began);
-            let until = context.now() + LATE_JOIN_PAUSE.max(outage / LATE_JOIN_PAUSE_DIVISOR);
-            context.sleep_until(until).await;
-            // Sleeps end early once the watchdog has stopped.
-            if context.now() < until
-                || outage > LATE_JOIN_LIMIT
-                || self.owners.locked().contains(&claim.owner)
-            {
-                return;
-            }
-            match queue.leave(&claim).await {
-                Ok(()) => removals += 1,
-                Err(error) if error.is_outage() => {}
-                Err(_) => return,
+        for _ in 0..2 {
+            context.sleep_until(context.now() + LATE_JOIN_PAUSE).await;
+            loop {
+                if self.owners.locked().contains(&claim.owner) {
+                    return;
+                }
+                let sent_at = context.now();
+                let Err(error) = queue.leave(&claim).await else { break };
+                if !error.is_outage() || !retry.pause(&context, sent_at).await {
+                    return;
+                }
             }
         }
     }

@@ -26,8 +26,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::engine::pending::record::Writer;
-use crate::engine::pending::retry::Retry;
 use crate::kit::fence::FencedWrite;
+use crate::kit::retry::Retry;
 use crate::recipes::revoke::{OWN_KEYS, REQUEST};
 use crate::{
     BackendError, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, FencedStore, FencedValue, HolderInfo, Lease,

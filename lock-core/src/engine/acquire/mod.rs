@@ -25,6 +25,7 @@ use tracing::Instrument;
 use crate::engine::events;
 use crate::engine::modes::Route;
 use crate::kit::readers::{Group, has_groups};
+use crate::kit::retry::DENIAL_MAX;
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Lease, LeaseClient, LeaseName,
     Order, OwnerId, Settings, TryAcquire, Wait, Waiter,
@@ -34,7 +35,7 @@ use local_queue::Place;
 use meter::Acquiring;
 use readers::Gate;
 use step::{Action, Blocker, Event, Subscription, WaitState};
-pub(crate) use step::{DENIAL_MAX, FIRST_WAIT, OUTAGE_BACKOFF_DIVISOR, Role};
+pub(crate) use step::{FIRST_WAIT, Role};
 
 /// How long a waiter stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);

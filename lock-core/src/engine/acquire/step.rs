@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use crate::engine::modes::REFRESH;
 use crate::kit::backoff::Backoff;
+use crate::kit::retry::{DENIAL_MAX, OUTAGE_BACKOFF_DIVISOR};
 use crate::types::rng::Jitter;
 use crate::{BootTime, LeaseClient, PollWaiter, Wait};
 
@@ -38,9 +39,6 @@ use crate::{BootTime, LeaseClient, PollWaiter, Wait};
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
-pub(crate) const OUTAGE_BACKOFF_DIVISOR: u32 = 32;
-/// How long a waiter outlasts denials, as while its permissions are replaced. Then it reports that they are gone.
-pub(crate) const DENIAL_MAX: Duration = Duration::from_secs(60);
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
 pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.

@@ -9,10 +9,10 @@
 //! | History | while its queue lives | a second; five while its requests succeed |
 //! | Replica | never | 300 ms |
 //!
-//! [`retry`] has the pauses and the errors that are worth a retry, and [`record`] keeps a record going without its caller.
+//! [`retry`] sends them by the rules of [`Retry`](crate::kit::retry::Retry), and [`record`] keeps a record going without its caller.
 
 pub(crate) mod record;
-pub(crate) mod retry;
+mod retry;
 
 use std::pin::pin;
 use std::time::Duration;

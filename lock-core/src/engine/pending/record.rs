@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::RECORD_LIMIT;
-use super::retry::Retry;
+use crate::kit::retry::Retry;
 use crate::types::pending::Ticket;
 use crate::{BackendContext, BackendError, LeaseClient, LeaseName, Token, WriteKind};
 

@@ -8,8 +8,8 @@ use futures_util::future::{Either, select};
 use futures_util::stream::{BoxStream, unfold};
 
 use super::{Error, Lock, Options, run_and_release};
-use crate::engine::acquire::DENIAL_MAX;
 use crate::engine::events;
+use crate::kit::retry::DENIAL_MAX;
 use crate::kit::watch::Watch;
 use crate::{
     AcquireError, BackendError, CancellationToken, ErrorKind, HolderView, Inspection, Lease, LeaseClient,

@@ -8,8 +8,8 @@ use super::period_record::Record;
 use super::{Error, FinishedPeriod, Lock, Schedule};
 use crate::Lease;
 use crate::engine::pending::record::Writer;
-use crate::engine::pending::retry::Retry;
 use crate::kit::kinds::RecordKind;
+use crate::kit::retry::Retry;
 
 /// A reset retries a request for one TTL and this many timeouts, because a single timeout can exceed a short TTL.
 const TIMEOUTS_MAX: u32 = 4;
