@@ -45,7 +45,7 @@
 //! `?min_epoch=N` keeps tokens increasing when a store loses its data after its epoch was raised
 //! ([`raise_epoch`]).
 //!
-//! This crate re-exports all of [`leasehold_core`]. Backend authors start at [`backend`], and register their store with
+//! This crate re-exports the items of [`leasehold_core`]. Backend authors start at [`backend`], and register their store with
 //! [`Registry::builder`].
 //!
 //! # Failure modes
@@ -80,8 +80,40 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use leasehold_backend_common::dialect::is_seconds_by_size;
 pub use leasehold_backend_common::did_you_mean;
+#[allow(deprecated)]
 #[doc(no_inline)]
-pub use leasehold_core::*;
+pub use leasehold_core::SuspendDetector;
+#[cfg(feature = "calendar")]
+#[doc(no_inline)]
+pub use leasehold_core::Zone;
+#[doc(no_inline)]
+pub use leasehold_core::{
+    AcquireError, BackendError, CalendarUnit, CancellationToken, Complaint, Contention, Effect, EndReason,
+    ErrorKind, FencePost, FinishedPeriod, Happening, Health, HoldMode, Holder, HolderInfo, HolderInfoError,
+    HolderView, Holders, Inspection, InvalidLock, LeaseName, LeaseOver, LeaseState, Leases, LostCause,
+    MemoryBackend, MigratingBackend, NameError, Notice, OtherHolder, PendingRevoke, PendingWrite, Period,
+    PeriodOffset, PeriodStatus, PeriodWarning, Permit, Plan, QuorumBackend, Released, RenewError,
+    RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError,
+    Schedule, Settings, SettingsError, Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire,
+    Wait, Watchdog, WatchdogError, WatchdogStats, WriteKind, deadline, events, invariants, metrics, migrate,
+    quorum, testing,
+};
+// Releases had these at the root. New items for backend authors are only in `backend`.
+#[doc(no_inline)]
+pub use leasehold_core::backend::{
+    AUDIT_RECORDS_MAX, AcquireRequest, Admission, Alarm, Attempt, AuditLog, BackendContext, Blocking,
+    BootTime, Claim, Clock, Convert, Declared, Diagnosis, Durability, Examine, Expiry, FENCED_KEY_BYTES_MAX,
+    FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, Finding, ForceRelease, Grant,
+    LeaseAdmin, LeaseBackend, ManualClock, Mode, NoRecord, Observe, Order, OwnerId, Page, Permits,
+    PollWaiter, Profile, QueueEntries, QueueEntry, ReaderList, Record, ReleaseRequest, RenewAnswer, Renewal,
+    Revoke, Semaphore, Severity, Sleep, SystemClock, Thoroughness, TokenSource, TtlChange, Verification,
+    WaitMode, WaitQueue, Waiter, Wakeup, Wakeups, Watcher, Write, async_trait, queue_ticket, refuse_fenced,
+};
+#[doc(hidden)]
+pub use leasehold_core::{
+    Absence, Backoff, Detachable, Driven, FormerHolder, RecordKind, Removal, WriteTicket,
+    current_thread_runtime, debug_as_display, fork, is_users_key, mutant, unique_u64,
+};
 // Only these get a page here, so that the list stays short.
 pub use leasehold_core::{
     Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend, fork_count,

@@ -1,4 +1,4 @@
-//! For backend authors. The crate root re-exports all of it.
+//! For backend authors.
 //!
 //! * **The contract.** Implement [`LeaseBackend`], and declare the store's guarantees in a [`Profile`]. [`Facets`] lists
 //!   the optional traits: [`LeaseAdmin`], [`FencedStore`], [`Observe`], [`Convert`], [`Examine`], [`AuditLog`],

@@ -82,8 +82,17 @@ mod stores;
 pub mod testing;
 mod types;
 
+// Releases had these at the root. New items for backend authors are only in `backend`.
 #[doc(no_inline)]
-pub use backend::*;
+pub use backend::{
+    AUDIT_RECORDS_MAX, AcquireRequest, Admission, Alarm, Attempt, AuditLog, BackendContext, Blocking,
+    BootTime, Claim, Clock, Convert, Declared, Diagnosis, Durability, Examine, Expiry, FENCED_KEY_BYTES_MAX,
+    FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, Finding, ForceRelease, Grant,
+    LeaseAdmin, LeaseBackend, ManualClock, Mode, NoRecord, Observe, Order, OwnerId, Page, Permits,
+    PollWaiter, Profile, QueueEntries, QueueEntry, ReaderList, Record, ReleaseRequest, RenewAnswer, Renewal,
+    Revoke, Semaphore, Severity, Sleep, SystemClock, Thoroughness, TokenSource, TtlChange, Verification,
+    WaitMode, WaitQueue, Waiter, Wakeup, Wakeups, Watcher, Write, async_trait, queue_ticket, refuse_fenced,
+};
 pub use contract::backend::Stale;
 pub use contract::request::{Contention, HolderView, Inspection, LostCause, OtherHolder, Released};
 pub use engine::acquire::outcome::{AcquireError, TryAcquire, Wait};
