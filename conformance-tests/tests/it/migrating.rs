@@ -411,16 +411,14 @@ async fn moving_back_revives_no_removed_value_unless_the_data_was_lost() {
 }
 
 #[tokio::test]
-async fn a_second_attempt_revives_no_value_that_was_removed_after_an_abort() {
+async fn a_second_attempt_keeps_what_was_written_to_the_target_after_an_abort() {
     let watchdog = Watchdog::start().expect("threads");
     let stores = Stores::new(&watchdog);
-    assert_eq!(put(&stores.source, "old", "1", 3).await, Fenced::Accepted);
     go_until(&stores.migration(), FORCE, Some(Stage::Sealed)).await.expect("copied");
     go(&stores.migration(), Goal::Abort).await.expect("aborted");
-    assert!(got(&stores.target, "old").await.is_some(), "the copy stays");
-    forget(&stores.source, 3).await;
+    assert_eq!(put(&stores.target, "own", "1", 3).await, Fenced::Accepted);
     go(&stores.migration(), FINISH).await.expect("moved");
-    assert_eq!(got(&stores.target, "old").await, None);
+    assert_eq!(got(&stores.target, "own").await, Some(("1".to_owned(), 3)));
 }
 
 #[tokio::test]

@@ -164,15 +164,15 @@ impl Migration {
         Ok(None)
     }
 
-    /// Whether the source's values replace all of the target's. After a data loss in the source, a former source has the
-    /// only copy of the fleet's values.
+    /// Whether this migration reverses a finished one, so that the source's values replace all of the target's. In any other
+    /// case, such as after a data loss or an abort, the target may have the only copy of a value.
     async fn is_target_an_older_copy(&self) -> Result<bool, MigrationError> {
         let Some(left) = Place { part: Part::Out, ..self.place(Side::Target)? }.read().await? else {
-            // Its values come from this migration, or from one that was aborted.
-            return Ok(true);
+            return Ok(false);
         };
         let arrived = Place { part: Part::In, ..self.place(Side::Source)? }.read().await?;
-        Ok(left.stage == Stage::Target && arrived.is_some_and(|record| record.stage == Stage::Target))
+        Ok(left.stage == Stage::Target
+            && arrived.is_some_and(|record| record.stage == Stage::Target && record.is_pair_of(&left)))
     }
 
     /// Copies the names that `side` lists, except those that were `compared` already.
