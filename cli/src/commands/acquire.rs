@@ -9,7 +9,7 @@ use leasehold::{
     Settings, Watchdog,
 };
 use serde_json::json;
-use signal_hook::consts::{SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXFSZ};
+use signal_hook::consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXFSZ};
 
 use crate::context::admin::holders;
 use crate::context::admission::Admission;
@@ -29,7 +29,7 @@ use crate::output::text::plain_lines;
 use crate::output::usage::name_warning;
 
 /// Uncaught, these would end the process with a grant in flight.
-const ENDING: [i32; 7] = [SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM];
+const ENDING: [i32; 8] = [SIGHUP, SIGINT, SIGQUIT, SIGABRT, SIGTERM, SIGUSR1, SIGUSR2, SIGALRM];
 const ALTERNATIVE: &str = "start `leasehold run --on-revoke stop --max-hold DURATION NAME -- sleep infinity` in the background, and end it with `leasehold revoke`";
 
 #[derive(Debug, Args)]
@@ -144,7 +144,7 @@ impl Acquiring<'_> {
         };
         if !finish(&client, watchdog, self.op_timeout).await {
             failure.message.push_str(&format!(
-                ". The store did not confirm that, so the name may stay taken for {}: `leasehold inspect` shows the token to release",
+                ". The store did not confirm the clean-up, so the name may stay taken for {}: `leasehold inspect` shows the token to release",
                 show(self.args.duration)
             ));
         }
@@ -265,7 +265,7 @@ impl Acquiring<'_> {
         let Some(&signal) = self.signals.take().first() else { return Ok(()) };
         Err(Failure::new(
             Ending::Interrupted(signal),
-            format_args!("{}: nothing is held", signal_name(signal)),
+            format_args!("{}: the acquire was cancelled", signal_name(signal)),
         ))
     }
 }

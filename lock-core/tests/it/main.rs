@@ -8,6 +8,7 @@ mod support;
 mod bounds;
 mod calendar;
 mod callbacks;
+mod detached;
 mod elections;
 mod entry_points;
 mod events;

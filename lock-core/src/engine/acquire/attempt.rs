@@ -25,6 +25,7 @@ use super::Role;
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::modes::Route;
+use crate::engine::pending::RELEASE_WAIT_MAX;
 use crate::engine::watchdog::{Abandoned, CLEANUPS_MAX, IoTask, ReleaseTask};
 use crate::kit::request_timeout::RequestTimeout;
 use crate::{
@@ -262,7 +263,10 @@ impl<'a> Pursuit<'a> {
     /// The task that takes back what the store may hold. An owner is not used again after a release.
     fn let_go(&mut self) -> ReleaseTask {
         let (claim, now) = (self.claim(), self.client.now());
-        let mut task = self.client.release_task(claim, self.settings.store_ttl(), None, now);
+        // A detached lease can last for hours, so an exit waits for its removal as for a release.
+        let ttl = self.settings.store_ttl();
+        let helps_until = self.settings.holder.is_detached().then(|| now + ttl.min(RELEASE_WAIT_MAX));
+        let mut task = self.client.release_task(claim, ttl, helps_until, now);
         (task.backend, task.timeout, task.again_at) =
             (self.backend(), self.timeout(), self.late_until.take());
         self.owner = OwnerId::random();
