@@ -58,6 +58,8 @@ fn a_wait_that_is_cut_short_is_no_success() {
         assert!(ran.code == code && !bench.exists("finished") && !is_recorded(&bench), "{code}: {ran:?}");
     };
     ends_with(143, &[], |_, run| assert!(run.signal(Signal::TERM)));
+    ends_with(129, &[], |_, run| assert!(run.signal(Signal::HUP)));
+    ends_with(140, &[], |_, run| assert!(run.signal(Signal::USR2)));
     ends_with(70, &[], |_, run| assert!(guardian_of(run).signal(Signal::KILL)));
     ends_with(76, &["--ttl", "6s"], |bench, _| bench.force_release("j"));
     ends_with(143, &["--ttl", "6s", "--on-revoke", "stop"], |bench, _| {

@@ -144,6 +144,8 @@ struct Guardian {
     tree: Tree,
     on_terminal: bool,
     waits_for_children: bool,
+    /// The signals that went to background processes after the command's end.
+    forwarded: HashSet<i32>,
     times: Times,
     first: Signal,
     phase: Phase,
@@ -191,6 +193,7 @@ impl Guardian {
             tree,
             on_terminal,
             waits_for_children: false,
+            forwarded: HashSet::new(),
             times: NEVER,
             first: Signal::TERM,
             phase: Phase::Running,
@@ -290,11 +293,12 @@ impl Guardian {
 
     /// Hands a signal on: once, to the command alone, which may hand it on itself. Stop and continue concern all of its
     /// group, as from a terminal.
-    fn forward(&self, number: i32) {
+    fn forward(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
         // While it has not been reaped the number is its own.
         let Some(job) = self.job else {
             if self.waits_for_children {
+                self.forwarded.insert(number);
                 self.tree.forward_to_orphans(signal);
             }
             return;
@@ -345,13 +349,18 @@ impl Guardian {
 
     /// Reaps; tells when the command has ended.
     fn reap(&mut self) -> Children {
-        let (job, mut ended) = (self.job, None);
+        let (job, mut ended, mut cut_off) = (self.job, None, None);
         let children = self.tree.reap(|pid, status| {
             if Some(pid) == job {
                 ended = Some(status);
             }
+            cut_off =
+                cut_off.or(status.terminating_signal().filter(|signal| self.forwarded.contains(signal)));
         });
         self.see_end(ended);
+        if let Some(signal) = cut_off {
+            self.tell(&Report::Killed { signal });
+        }
         if let Some(signal) = self.tree.take_stop() {
             self.tell(&Report::Stopped { signal });
         }

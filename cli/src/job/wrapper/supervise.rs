@@ -313,7 +313,11 @@ impl<'a> Supervisor<'a> {
             Report::Killed { signal } => {
                 // Whoever sent the signal, the command's last writes may still be under way.
                 self.lease.mark_cut_off();
-                self.command_ended(JobEnd::Killed(signal));
+                match &mut self.child_wait {
+                    // A background process has died of a signal that was forwarded to it.
+                    Some(wait) => wait.note_stop(signal),
+                    None => self.command_ended(JobEnd::Killed(signal)),
+                }
             }
             Report::Left { step, count, who } => {
                 self.watch.reading(step, now);
