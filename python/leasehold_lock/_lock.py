@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import logging
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
@@ -84,7 +86,7 @@ class Lock:
 
         async def arun(*args: object, **kwargs: object) -> object:
             async with Block(self._request.for_call(args, kwargs)):
-                return await work(*args, **kwargs)
+                return finished(await work(*args, **kwargs))
 
         wrapper: Any = wraps(work)(arun if inspect.iscoroutinefunction(work) else run)
         # Celery checks a task's arguments against it.
@@ -99,7 +101,8 @@ class Lock:
 
     @exit_method
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._pop(_opener()).leave(error)
+        if block := self._pop(_opener()):
+            block.leave(error)
 
     async def __aenter__(self) -> Lease:
         statement, opener, block = statement_of(self), _opener(), Block(self._request)
@@ -111,7 +114,8 @@ class Lock:
     def __aexit__(
         self, kind: object, error: BaseException | None, traceback: object
     ) -> Coroutine[Any, Any, None]:
-        return self._pop(_opener()).aleave(error)
+        block = self._pop(_opener())
+        return block.aleave(error) if block else asyncio.sleep(0)
 
     def _detaching(self, duration: Duration) -> Callable[[_native.Bell], _native.Call[_native.Detachable]]:
         request = self._request
@@ -119,7 +123,7 @@ class Lock:
             request.session().acquire_detached, request.options, duration, enclosing_leases(request.name)
         )
 
-    def _pop(self, opener: object) -> Block:
+    def _pop(self, opener: object) -> Block | None:
         # A framework may resume a generator in another thread and context, so the opener comes first.
         own = None
         for block, its_opener in self._blocks.copy().items():
@@ -129,6 +133,8 @@ class Lock:
             elif its_opener is opener:
                 own = block
         own = own or self._entered_elsewhere(opener)
+        if own is None:
+            return None
         del self._blocks[own]
         if self._unmatched and self._unmatched >= len(left := self._without_statement()):
             self._unmatched = 0
@@ -140,7 +146,7 @@ class Lock:
     def _without_statement(self) -> list[Block]:
         return [block for block in self._blocks.copy() if not block.statement]
 
-    def _entered_elsewhere(self, opener: object) -> Block:
+    def _entered_elsewhere(self, opener: object) -> Block | None:
         around = [block for block in enclosing_blocks(self._request.name) if block in self._blocks]
         if around and not _is_pool(opener):
             return around[-1]
@@ -149,8 +155,9 @@ class Lock:
             raise ConfigError("this lock has no open block to leave: use it in a `with` statement")
         if len(blocks) > self._unmatched + 1:
             self._unmatched += 1
-            raise ConfigError(
+            logging.getLogger("leasehold_lock").warning(
                 "this exit could belong to several holders of the lock, so their leases stay held until all "
                 "have left: use `lease = lock.acquire()` and `lease.release()` across threads and tasks"
             )
+            return None
         return blocks[0]

@@ -91,7 +91,7 @@ def _signature(work: Callable[..., Any], leading: int) -> tuple[int, inspect.Sig
         parameters = list(inspect.signature(work).parameters.values())
         first, second, *_ = [parameter.name.strip("_") for parameter in parameters] + ["", ""]
         # A Celery task with `bind=True` need not call its first parameter `self`.
-        position = int(first in ("self", "cls") or (second == "lease" and "lease" not in first))
+        position = int(first in ("self", "cls") or (first, second) == ("task", "lease"))
         rest = inspect.signature(functools.partial(work, *[None] * (position + leading)))
         return position, rest.replace(parameters=[*parameters[:position], *rest.parameters.values()])
     except (TypeError, ValueError):

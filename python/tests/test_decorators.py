@@ -57,3 +57,11 @@ def test_wrong_uses_are_refused(memory, name):
     }.items():
         with pytest.raises(lh.ConfigError, match=message):
             use()
+
+
+def test_a_job_may_call_its_own_argument_lease(memory, name):
+    @memory.once_for(name, "k")
+    def bill(held, lease):
+        return held.name, lease
+
+    assert bill("flat-7") == (name, "flat-7")

@@ -79,7 +79,7 @@ def test_a_bare_enter_keeps_holding(memory, name):
 
 
 @pytest.mark.parametrize("copies_context", [False, True])
-def test_an_ambiguous_exit_releases_nothing_until_all_have_left(memory, name, copies_context):
+def test_an_ambiguous_exit_releases_nothing_until_all_have_left(memory, name, copies_context, caplog):
     permits = memory.lock(name, limit=2)
     with ThreadPoolExecutor(1) as pool:
 
@@ -87,8 +87,8 @@ def test_an_ambiguous_exit_releases_nothing_until_all_have_left(memory, name, co
             return asyncio.run(asyncio.to_thread(*args)) if copies_context else pool.submit(*args).result()
 
         leases = [call(permits.__enter__) for _ in range(2)]
-        with pytest.raises(lh.ConfigError, match="acquire"):
-            call(permits.__exit__, None, None, None)
+        call(permits.__exit__, None, None, None)
+        assert "several holders" in caplog.text
         assert all(lease.remaining for lease in leases)
         call(permits.__exit__, None, None, None)
     until(lambda: not permits.locked())
