@@ -17,8 +17,10 @@ use crate::options::{self, Job, Options};
 use crate::process::{Own, locked};
 use crate::signals::Signals;
 
-/// The pauses between an election's attempts to connect, as those of `leasehold elect` during a failover.
+/// The pauses between attempts to connect, as those of `leasehold elect` during a failover.
 const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(1));
+/// The release of a detached lease is often a new worker's first call, and waits as long as `leasehold release` does.
+const RELEASE_OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 /// Concurrent callers share one attempt, and so one timeout.
 pub(crate) type Connecting = Shared<BoxFuture<'static, Fallible<LeaseClient>>>;
@@ -68,12 +70,11 @@ impl Connection {
         Ok(attempt.insert(connecting).clone())
     }
 
-    /// Unlike a lock, a candidate also waits for a store that is down at the start: nobody else would call it again.
-    async fn campaign(&self, options: &Options) -> Fallible<Granted> {
+    /// Connects through an outage of up to `limit`. Also returns the time that the failed attempts took.
+    async fn connected_within(&self, limit: Duration) -> Fallible<(LeaseClient, Duration)> {
         let (began, mut backoff, mut waited) = (self.context.now(), RECONNECT, Duration::ZERO);
-        let limit = options.wait.min(options.outage_limit.unwrap_or(Duration::MAX));
         let elapsed = || self.context.now().since(began);
-        let client = loop {
+        loop {
             match self.connecting()?.await {
                 Err(Failure::Unavailable(cause)) if elapsed() < limit => {
                     if waited.is_zero() {
@@ -82,9 +83,15 @@ impl Connection {
                     self.context.sleep(backoff.next_jittered().min(limit.saturating_sub(elapsed()))).await;
                     waited = elapsed();
                 }
-                connected => break connected?,
+                connected => return Ok((connected?, waited)),
             }
-        };
+        }
+    }
+
+    /// Unlike a lock, a candidate also waits for a store that is down at the start: nobody else would call it again.
+    async fn campaign(&self, options: &Options) -> Fallible<Granted> {
+        let limit = options.wait.min(options.outage_limit.unwrap_or(Duration::MAX));
+        let (client, waited) = self.connected_within(limit).await?;
         // The library recognises a wait without a limit by its exact value.
         let left =
             if options.wait == Duration::MAX { Duration::MAX } else { options.wait.saturating_sub(waited) };
@@ -182,7 +189,11 @@ impl Session {
         bell: &Bell,
     ) -> Fallible<Call> {
         let (name, token) = (options::name(name)?, options::token(token)?);
-        self.call(bell, move |client| async move { Ok(client.release_detached(name.as_str(), token).await?) })
+        let connection = Arc::clone(self.0.get()?);
+        Call::start(&self.0.get()?.context, bell, async move {
+            let (client, _) = connection.connected_within(RELEASE_OUTAGE_MAX).await?;
+            Ok(client.release_detached(name.as_str(), token).await?)
+        })
     }
 
     /// Results in whether the name or any of its permits is taken.

@@ -131,3 +131,12 @@ def test_what_cannot_be_detached_is_refused(memory, connect, postgres_url, name)
     for token in (None, 0, -1, True, 1.5, "x", 2**64):
         with pytest.raises(lh.ConfigError, match="token"):
             memory.release_detached(name, token)
+
+
+def test_a_release_by_token_retries_its_first_connection(connect, closed_port, name, caplog):
+    client = connect(f"redis://127.0.0.1:{closed_port}")
+    release = spawn(client.release_detached, name, 7)
+    until(lambda: "waiting for a connection" in caplog.text or release.done())
+    assert not release.done()
+    client.close()
+    assert isinstance(release.exception(LIMIT), lh.Closed)
