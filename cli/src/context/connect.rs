@@ -156,6 +156,7 @@ pub(crate) async fn open(
 }
 
 /// As [`BackendContext::request_timeout`], with a limit that the store can raise while it connects.
+#[allow(clippy::future_not_send)] // Send whenever its arguments are
 async fn until_silent<F: Future>(
     context: &BackendContext,
     limit: impl Fn() -> Duration,
