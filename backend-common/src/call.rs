@@ -8,7 +8,7 @@
 //!    starts a call for each page, and a record store for each request.
 //! 3. **A call [queues](Call::queue) for less than the client's timeout.** It then fails as overloaded, and has sent nothing.
 //!    A call that gets a turn has a whole timeout for its request, and its later requests go ahead of younger calls.
-//! 4. **Renewals go first, then releases, then the rest** ([`Priority`]). Renewals have connections of their own, and queue for
+//! 4. **Renewals go first, then releases and records, then the rest** ([`Priority`]). Renewals have connections of their own, and queue for
 //!    as long as the store answers.
 
 #![allow(clippy::future_not_send)] // Send whenever their arguments are

@@ -19,6 +19,13 @@ pub enum Priority {
     New,
 }
 
+impl Priority {
+    /// For a call that is neither a renewal nor a release. The record of finished work counts as part of the release.
+    pub fn of_new_call() -> Self {
+        if leasehold_core::backend::is_recording() { Priority::Release } else { Priority::New }
+    }
+}
+
 /// The priority's rank, the age of the call, and the order of arrival.
 type Key = (u8, BootTime, u64);
 

@@ -61,7 +61,7 @@ impl Client {
     pub(crate) fn call<'a>(&'a self, op: &'static str, name: Option<&'a LeaseName>) -> Call<'a> {
         Call {
             client: self,
-            priority: Priority::New,
+            priority: Priority::of_new_call(),
             began: self.context.now(),
             requests: 0,
             reads: Does::Read,

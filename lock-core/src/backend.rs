@@ -31,6 +31,8 @@ pub use crate::kit::context::BackendContext;
 pub use crate::kit::reader_list::ReaderList;
 pub use crate::kit::record::{NoRecord, Record, Write};
 #[doc(hidden)]
+pub use crate::kit::recording::is_recording;
+#[doc(hidden)]
 pub use crate::kit::retry::Retry;
 pub use crate::kit::semaphore::Semaphore;
 #[doc(hidden)]

@@ -180,7 +180,7 @@ impl Pool {
         let priority = match (self.purpose, op) {
             (Purpose::Renewals, _) => Priority::Renewal,
             (_, "release") => Priority::Release,
-            _ => Priority::New,
+            _ => Priority::of_new_call(),
         };
         // The statements of a call share its deadline, so a later one goes ahead of younger calls.
         let (queued_at, turn) = (conn.now(), self.room.take(priority, give_up));

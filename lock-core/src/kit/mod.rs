@@ -12,6 +12,7 @@ pub(crate) mod names;
 pub(crate) mod reader_list;
 pub(crate) mod readers;
 pub(crate) mod record;
+pub(crate) mod recording;
 pub(crate) mod request_timeout;
 pub(crate) mod retry;
 pub(crate) mod semaphore;

@@ -13,6 +13,7 @@ const CAPACITY: f64 = 2.5;
 const RATE: u32 = 8;
 
 /// Slows the store down, and starts [`RATE`] acquires a second. Returns the number of grants, and the longest call.
+#[allow(clippy::future_not_send)] // Send whenever `acquire` is
 async fn flood(far: &Far, acquire: impl AsyncFn(u32) -> Result<Lease, Error>) -> (usize, Duration) {
     far.server.lock().round_trip = SLOW;
     let calls = join_all((0..RATE * SECONDS).map(async |at| {
@@ -116,4 +117,21 @@ async fn a_task_behind_one_that_has_no_answer_does_not_report_the_name_as_held()
     for result in join_all([lock.acquire(), lock.acquire()]).await {
         assert!(matches!(result, Err(Error::Backend(_))), "{result:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_record_of_finished_work_goes_ahead_of_acquires() {
+    let far = Far::new(NEAR, 128);
+    let client = far.client().await;
+    let job = client.lock("invoice").once_for("7");
+    let lease = job.acquire().await.expect("granted").expect("not done");
+    let recording = async {
+        sleep(SECOND * 10).await;
+        let began = Instant::now();
+        job.mark_done(&lease).await.expect("recorded");
+        began.elapsed()
+    };
+    let flooding = flood(&far, async |at| client.lock(at.to_string()).wait(SECOND).acquire().await);
+    let (took, _) = tokio::join!(recording, flooding);
+    assert!(took < SECOND * 15, "{took:?}");
 }

@@ -11,6 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use super::RECORD_LIMIT;
+use crate::kit::recording;
 use crate::kit::retry::Retry;
 use crate::types::pending::Ticket;
 use crate::{BackendContext, BackendError, LeaseClient, LeaseName, Token, WriteKind};
@@ -55,10 +56,11 @@ impl LeaseClient {
             Retry::of(WriteKind::Record, if mutant!(RecordNotRetried) { Duration::ZERO } else { limit });
         // Boxed, so that it does not deepen the type of the caller's future.
         let writing = write(Writer { client: self.clone(), token, retry, ticket: ticket.clone() }).boxed();
+        let writing = recording::flagged(writing);
         let future = match ticket.as_ref().and_then(|ticket| ticket.records_ahead()) {
             // They have the same token, so the store would not order them.
             Some(ahead) => ahead.passed().then(|()| writing).boxed(),
-            None => writing,
+            None => writing.boxed(),
         };
         Recording { future: Some(future), ticket, ttl, context: self.0.watchdog.context() }
     }
