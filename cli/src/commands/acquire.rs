@@ -14,7 +14,7 @@ use signal_hook::consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SI
 use crate::context::admin::holders;
 use crate::context::admission::Admission;
 use crate::context::config::{Store, Surroundings};
-use crate::context::connect::{CLEAN_UP_LIMIT, Patience, Target, block_on, client, finish};
+use crate::context::connect::{CLEAN_UP_LIMIT, Patience, Target, block_on, client_within, finish};
 use crate::context::history::{FLUSH_LIMIT, Recording};
 use crate::context::job_env::ancestors;
 use crate::context::values::{line, name};
@@ -135,7 +135,10 @@ impl Acquiring<'_> {
         let (admission, mut waited) = (&self.admission, Duration::ZERO);
         let tries_once = admission.wait.is_zero() || admission.waits_through_outages;
         let patience = if tries_once { Patience::None } else { Patience::Retry };
-        let connect = async |_| client(store, watchdog, self.op_timeout, patience).await;
+        let connect = async |waited| {
+            client_within(store, watchdog, self.op_timeout, patience, admission.wait.saturating_sub(waited))
+                .await
+        };
         let client = self.unless_interrupted(admission.repeat(&mut waited, connect)).await?;
         let granted = self.unless_interrupted(self.granted(&client, waited)).await;
         let Err(mut failure) = granted.and_then(|grant| self.hand_over(grant)) else {

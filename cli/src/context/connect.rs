@@ -111,7 +111,18 @@ pub(crate) async fn client(
     op_timeout: Duration,
     patience: Patience,
 ) -> Result<LeaseClient, Failure> {
-    match open(store, watchdog, op_timeout, patience).await {
+    client_within(store, watchdog, op_timeout, patience, Duration::ZERO).await
+}
+
+/// As [`client`], for a command that has `wait` left. A store that keeps answering may take that long despite `--op-timeout`.
+pub(crate) async fn client_within(
+    store: &Store,
+    watchdog: &Watchdog,
+    op_timeout: Duration,
+    patience: Patience,
+    wait: Duration,
+) -> Result<LeaseClient, Failure> {
+    match open(store, watchdog, op_timeout, patience, wait).await {
         Ok(Ok(client)) => Ok(client),
         // Credentials that have never worked are a mistake, not an outage.
         Ok(Err(ConnectError::Backend(e))) => Err(Failure {
@@ -129,6 +140,7 @@ pub(crate) async fn open(
     watchdog: &Watchdog,
     op_timeout: Duration,
     patience: Patience,
+    wait: Duration,
 ) -> Result<Result<LeaseClient, ConnectError>, Duration> {
     let (reported, is_given, mut last) = (Arc::<StoreTimeouts>::default(), is_given(op_timeout), None);
     let registry = registry().clone().reporting_to(Arc::clone(&reported));
@@ -143,9 +155,10 @@ pub(crate) async fn open(
                 patience == Patience::None && (e.is_refused_connection() || e.is_connection_limit());
             !is_final && context.now() < began + limit()
         }));
+    let connecting = until_silent(&context, limit, connecting);
     let connected = match is_given {
-        true => context.timeout(op_timeout, connecting).await,
-        false => until_silent(&context, limit, connecting).await,
+        true => context.timeout(op_timeout.max(wait), connecting).await.flatten(),
+        false => connecting.await,
     };
     // The last error says more than the silence since.
     let connected = connected.or_else(|| last.map(|e| Err(e.into()))).ok_or_else(limit)?;

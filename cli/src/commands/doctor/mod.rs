@@ -117,7 +117,7 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
 }
 
 async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {
-    match open(store, watchdog, op_timeout, Patience::None).await {
+    match open(store, watchdog, op_timeout, Patience::None, Duration::ZERO).await {
         Ok(Ok(client)) => Ok(client),
         Ok(Err(error)) => Err(refused(&error)),
         Err(limit) => Err(silent("connect", limit)),

@@ -12,7 +12,7 @@ use super::Wrapper;
 use super::behind::FrontSays;
 use super::systemd::Phase;
 use crate::context::config::Store;
-use crate::context::connect::{Patience, is_given};
+use crate::context::connect::{Patience, client_within, is_given};
 use crate::job::args::RunArgs;
 use crate::job::process::{signals, tree};
 use crate::output::duration::show;
@@ -48,14 +48,20 @@ pub(crate) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings,
 }
 
 impl Wrapper<'_> {
-    pub(super) async fn connect(&self, store: &Store, watchdog: &Watchdog) -> Result<LeaseClient, Failure> {
+    pub(super) async fn connect(
+        &self,
+        store: &Store,
+        watchdog: &Watchdog,
+        waited: Duration,
+    ) -> Result<LeaseClient, Failure> {
         let patience = if self.wait().is_zero() || self.waits_through_outages() {
             Patience::None
         } else {
             Patience::Retry
         };
         let connecting = async {
-            let client = crate::context::connect::client(store, watchdog, self.op_timeout, patience).await?;
+            let left = self.wait().saturating_sub(waited);
+            let client = client_within(store, watchdog, self.op_timeout, patience, left).await?;
             for found in client.backend().facets().examine.iter().flat_map(|store| store.found_at_connect()) {
                 let fields = json!({ "lease": self.args.name.as_str(), "message": found.detail });
                 self.reporter.warn("warning", fields, &found.detail);

@@ -85,7 +85,9 @@ impl Wrapper<'_> {
         settings: Settings,
     ) -> Result<Ending, Failure> {
         let (started, mut waited) = (SystemTime::now(), Duration::ZERO);
-        let client = self.when_admitted(&mut waited, async |_| self.connect(store, watchdog).await).await?;
+        let client = self
+            .when_admitted(&mut waited, async |waited| self.connect(store, watchdog, waited).await)
+            .await?;
         let running = async {
             self.refuse_what_the_store_cannot_do(&client, store)
                 .map_err(|failure| self.with_server_limit(failure, &client))?;
