@@ -135,3 +135,14 @@ async fn the_record_of_finished_work_goes_ahead_of_acquires() {
     let (took, _) = tokio::join!(recording, flooding);
     assert!(took < SECOND * 15, "{took:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_short_wait_behind_a_failing_task_does_not_report_the_name_as_held() {
+    let far = Far::new(NEAR, 128);
+    let lock = far.client().await.lock("job");
+    far.server.lock().refusal = Some(StoreError::refused(ErrorKind::Unavailable, "down"));
+    let (first, second) = (lock.clone().wait(SECOND), lock.wait(SECOND / 4));
+    for result in join_all([first.acquire(), second.acquire()]).await {
+        assert!(matches!(result, Err(Error::Backend(_))), "{result:?}");
+    }
+}

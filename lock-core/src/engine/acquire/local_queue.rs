@@ -25,8 +25,8 @@ pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
 struct LocalQueue {
     head: Arc<Semaphore>,
     members: usize,
-    /// The first attempt since the last grant or refusal.
-    asked_at: Option<BootTime>,
+    /// From when the attempts since the last grant or refusal count as stalled.
+    stalled_at: Option<BootTime>,
     /// The lease of the head, once it has one.
     holder: Option<(crate::types::sync::Arc<LeaseCell>, HolderInfo)>,
 }
@@ -59,7 +59,7 @@ impl LocalQueues {
         let queue = queues.entry(name.clone()).or_insert_with(|| LocalQueue {
             head: Arc::new(Semaphore::new(1)),
             members: 0,
-            asked_at: None,
+            stalled_at: None,
             holder: None,
         });
         queue.members += 1;
@@ -76,10 +76,7 @@ impl LocalQueues {
 
     /// Whether the head's attempts have been failing, or waiting for an answer.
     pub(crate) fn is_stalled(&self, name: &LeaseName, now: BootTime) -> bool {
-        lock(&self.0)
-            .get(name)
-            .and_then(|queue| queue.asked_at)
-            .is_some_and(|at| now.since(at) >= STALLED_AFTER)
+        lock(&self.0).get(name).and_then(|queue| queue.stalled_at).is_some_and(|at| now >= at)
     }
 
     /// How many tasks of this client wait for `name`, or hold it after a wait.
@@ -97,14 +94,21 @@ impl Place {
     /// Its task begins an attempt.
     pub(crate) fn asks(&self, now: BootTime) {
         if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
-            queue.asked_at.get_or_insert(now);
+            queue.stalled_at.get_or_insert(now + STALLED_AFTER);
+        }
+    }
+
+    /// That attempt has failed.
+    pub(crate) fn failed(&self, now: BootTime) {
+        if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
+            queue.stalled_at = Some(now);
         }
     }
 
     /// The store has answered that attempt.
     pub(crate) fn answered(&self) {
         if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
-            queue.asked_at = None;
+            queue.stalled_at = None;
         }
     }
 
@@ -115,7 +119,7 @@ impl Place {
         }
         let holder = (crate::types::sync::Arc::clone(cell), info.clone());
         let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| {
-            queue.asked_at = None;
+            queue.stalled_at = None;
             queue.holder.replace(holder)
         });
         drop(earlier);

@@ -214,6 +214,7 @@ impl<'a> Waiting<'a> {
             let action = self.state.step(event, now);
             match (&place, event, action) {
                 (Some(place), Event::Refused { .. }, _) => place.answered(),
+                (Some(place), Event::Failed { .. } | Event::Denied { .. }, _) => place.failed(now),
                 (Some(place), _, Action::Attempt) => place.asks(now),
                 _ => {}
             }
