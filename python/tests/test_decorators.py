@@ -60,7 +60,7 @@ def test_wrong_uses_are_refused(memory, name):
 
 
 def test_a_job_may_call_its_own_argument_lease(memory, name):
-    @memory.once_for(name, "k")
+    @memory.once_for(name, key=str)
     def bill(held, lease):
         return held.name, lease
 
