@@ -30,7 +30,8 @@ const SEPARATOR: &str = " | ";
 /// Every fact that no longer holds, and every known break that is none.
 pub(crate) fn check(mark: &Marked, until: Instant) -> Result<String, String> {
     let cargo = Cargo::new("test").args(SHARED_FEATURES);
-    let offered = list(&root().join("Cargo.toml"), cargo, Side::Offered, mark, until)?;
+    let offered =
+        list(&root().join("Cargo.toml"), cargo, Side::Offered, mark, until).map(following_imports)?;
     let (mut problems, mut facts, mut excused) = (Vec::new(), 0, 0);
     for release in RELEASES {
         let promised = parse(&read(&file(release.commit, "txt"))?);
@@ -47,6 +48,19 @@ pub(crate) fn check(mark: &Marked, until: Instant) -> Result<String, String> {
         "the API differs from a release; docs/compat.md says what to do\n  {}",
         problems.join("\n  ")
     ))
+}
+
+/// A third party's item is listed by the text of its `use`. If that names another of our re-exports, it is the same item.
+fn following_imports(listing: Listing) -> Listing {
+    let mut followed = listing.clone();
+    for (path, fact) in pairs(&listing) {
+        let Some((source, (krate, _))) = fact.strip_prefix("use ").zip(path.split_once("::")) else {
+            continue;
+        };
+        let facts = listing.get(source).or_else(|| listing.get(&format!("{krate}::{source}")));
+        followed.entry(path.to_owned()).or_default().extend(facts.into_iter().flatten().cloned());
+    }
+    followed
 }
 
 /// `cargo xtask api RELEASE`: writes the listing of a release.

@@ -84,3 +84,16 @@ fn a_known_break_excuses_one_fact_and_only_while_it_differs() {
     assert_eq!(compare(&promised, &known, &parse("c::T | struct")), ["c::T | impl Send"]);
     assert_eq!(compare(&promised, &known, &promised), ["no longer differs: c::T | impl Clone"]);
 }
+
+#[test]
+fn a_re_export_may_pass_through_another_but_not_change_its_item() {
+    let promised = parse("core::T | use other::T\nfacade::T | use other::T");
+    for (origin, differences) in [("other", 0), ("third", 2)] {
+        let offered =
+            format!("core::kit::T | use {origin}::T\ncore::T | use kit::T\nfacade::T | use core::kit::T");
+        assert_eq!(
+            compare(&promised, &Listing::new(), &following_imports(parse(&offered))).len(),
+            differences
+        );
+    }
+}
