@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_core::{BackendContext, BootTime};
+use leasehold_core::{BackendContext, BackendError, BootTime};
 
 /// Twenty faster answers fit into the default timeout, and no call needs more.
 pub(crate) const SLOW: Duration = Duration::from_millis(100);
@@ -21,6 +21,7 @@ pub struct Pace {
     /// When it arrived.
     heard_at_ns: AtomicU64,
     served_at_ns: AtomicU64,
+    failed_at_ns: AtomicU64,
 }
 
 impl Pace {
@@ -32,6 +33,7 @@ impl Pace {
             took_ns: AtomicU64::new(0),
             heard_at_ns: AtomicU64::new(0),
             served_at_ns: AtomicU64::new(0),
+            failed_at_ns: AtomicU64::new(0),
         }
     }
 
@@ -48,6 +50,19 @@ impl Pace {
     /// Reports that a pool's request has succeeded, however fast, so that the calls behind it keep waiting.
     pub fn served(&self, at: BootTime) {
         self.served_at_ns.fetch_max(at.as_nanos(), Ordering::Relaxed);
+    }
+
+    /// Reports a failed attempt or poll. A full server is no outage, because waiters have to slow down for it.
+    pub fn failed(&self, error: &BackendError) {
+        if !error.is_connection_limit() {
+            self.failed_at_ns.fetch_max(self.context.now().as_nanos(), Ordering::Relaxed);
+        }
+    }
+
+    /// The duration of a poll that `began` then and ends now. None if it spans an outage, which says nothing about the load.
+    pub fn poll_took(&self, began: BootTime) -> Option<Duration> {
+        (self.failed_at_ns.load(Ordering::Relaxed) < began.as_nanos())
+            .then(|| self.context.now().since(began))
     }
 
     pub(crate) fn served_at(&self) -> BootTime {
@@ -70,6 +85,27 @@ impl Pace {
         let allowance = self.allowance();
         if !allowance.is_zero() && now >= self.heard_at() + allowance {
             self.took_ns.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_core::testing::TestStore;
+    use leasehold_core::{Effect, ErrorKind};
+
+    use super::*;
+
+    #[test]
+    fn an_outage_is_no_slow_poll_but_a_full_server_is() {
+        let (time, long) = (TestStore::new().expect("threads"), Duration::from_secs(40));
+        let pace = Pace::new(time.watchdog().context(), Duration::from_secs(2));
+        let down = BackendError::new(ErrorKind::Unavailable, Effect::None, "test", "acquire", "");
+        for (error, took) in [(down.clone(), None), (down.with_connection_limit(), Some(long))] {
+            let began = pace.context().now();
+            pace.failed(&error);
+            time.clock().advance(long);
+            assert_eq!(pace.poll_took(began), took);
         }
     }
 }

@@ -152,7 +152,8 @@ impl LeaseBackend for PostgresBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.refuse(request)?;
-        self.store.attempt(request).await.map_err(|e| e.with_name(&request.name))
+        let attempt = self.store.attempt(request).await;
+        attempt.inspect_err(|e| self.store.conn.pace.failed(e)).map_err(|e| e.with_name(&request.name))
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {

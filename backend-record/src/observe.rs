@@ -86,7 +86,7 @@ impl Watcher for RecordWatcher {
     async fn changed(&mut self) {
         while !self.held.is_empty() {
             self.poller.due(self.held.len().div_ceil(NAMES_PER_PAUSE), true).await;
-            let ended = self.ended().await;
+            let ended = self.ended().await.inspect_err(|error| self.poller.failed(error));
             self.poller.done(ended.as_ref().is_ok_and(|ended| !ended.is_empty()));
             match ended {
                 Ok(ended) if ended.is_empty() => {}

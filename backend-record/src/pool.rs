@@ -242,7 +242,7 @@ impl Pool {
         call.queue(priority, waiting).await.map_err(StoreError::unserved)
     }
 
-    fn pace(&self, lane: Lane) -> &Pace {
+    pub(crate) fn pace(&self, lane: Lane) -> &Pace {
         &self.paces[lane as usize]
     }
 

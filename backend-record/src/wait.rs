@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use leasehold_backend_common::room;
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue, Waiter, async_trait,
+    AcquireRequest, BackendError, BootTime, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue,
+    Waiter, async_trait,
 };
 
 use crate::call::Client;
 use crate::format::{Data, Lease};
+use crate::pool::Lane;
 use crate::watch::Subscription;
 
 const PAUSE_MIN: Duration = Duration::from_millis(2);
@@ -90,9 +92,13 @@ impl Poller {
         self.read_at = context.now();
     }
 
+    pub(crate) fn failed(&self, error: &BackendError) {
+        self.client.pool.pace(Lane::Calls).failed(error);
+    }
+
     pub(crate) fn done(&mut self, has_changed: bool) {
         self.is_due = false;
-        self.took = self.client.context.now().since(self.read_at);
+        self.took = self.client.pool.pace(Lane::Calls).poll_took(self.read_at).unwrap_or_default();
         if has_changed {
             self.changed_at = self.client.context.now();
         }
@@ -134,8 +140,8 @@ impl Turn {
             };
             // Only the lease is watched, so a waiter polls while others in the queue block a free name.
             self.poller.due((self.ahead + 1).min(most) * beside, !self.is_free).await;
-            let Ok(state) = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await
-            else {
+            let read = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await;
+            let Ok(state) = read.inspect_err(|error| self.poller.failed(error)) else {
                 // The next attempt reports the error.
                 return self.poller.done(false);
             };

@@ -94,7 +94,8 @@ impl LeaseBackend for ZkBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.store.profile.refuse(request)?;
-        self.store.acquire(request).await.map_err(|e| e.with_name(&request.name))
+        let attempt = self.store.acquire(request).await;
+        attempt.inspect_err(|e| self.store.link.pace.failed(e)).map_err(|e| e.with_name(&request.name))
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {

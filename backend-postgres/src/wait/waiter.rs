@@ -86,7 +86,8 @@ impl Policy for Waiting {
         }
         // A reservation would not outlive a longer pause.
         let now = self.store.now();
-        let took = self.woke_at.take().filter(|_| !reservation.is_live(now)).map(|at| now.since(at));
+        let began = self.woke_at.take().filter(|_| !reservation.is_live(now));
+        let took = began.and_then(|at| self.store.conn.pace.poll_took(at));
         let pause = self.polls.next_pause(&self.store, seen, took.unwrap_or_default());
         self.store.context.sleep(pause).await;
         self.woke_at = Some(self.store.now());

@@ -91,7 +91,9 @@ impl Watching {
         if self.subscription.is_none() {
             self.subscription = self.store.subscribe(NO_NAME, &OwnerId::random()).await.unwrap_or(None);
         }
-        let Ok(looks) = self.read().await else { return true };
+        let Ok(looks) = self.read().await.inspect_err(|e| self.store.conn.pace.failed(e)) else {
+            return true;
+        };
         let has_ended =
             self.seen.iter().zip(&looks).any(|(seen, look)| seen.is_some() && *seen != taken(look));
         self.is_armed &= !has_ended;
@@ -158,7 +160,8 @@ impl Watcher for Watching {
             }
             let began = self.store.now();
             let has_ended = self.poll().await;
-            (self.poll_at, self.poll_took) = (None, self.store.now().since(began));
+            (self.poll_at, self.poll_took) =
+                (None, self.store.conn.pace.poll_took(began).unwrap_or_default());
             if has_ended {
                 return;
             }

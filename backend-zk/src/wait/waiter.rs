@@ -206,7 +206,7 @@ impl Waiter for ZkWaiter {
         self.is_first = false;
         let left = seen.remaining.unwrap_or(PollWaiter::PAUSE_MAX);
         let until = link.now() + left;
-        let took = self.woke_at.take().map_or(Duration::ZERO, |at| link.now().since(at));
+        let took = self.woke_at.take().and_then(|at| link.pace.poll_took(at)).unwrap_or_default();
         let mut closing = store.closing.subscribe();
         let waiting = async {
             let pause = match self.stand().await {
