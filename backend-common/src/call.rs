@@ -31,10 +31,12 @@ use crate::{Does, Errors};
 /// drips its answer.
 pub const TIMEOUTS_MAX: u32 = 16;
 
-/// The deadline of one call, and the ways to wait within it.
+/// One call: its operation, its deadline, and the ways to wait within it.
 #[derive(Clone, Copy, Debug)]
 pub struct Call<'a> {
     pace: &'a Pace,
+    /// The operation that its errors name.
+    op: &'static str,
     /// The deadline on a fast link.
     give_up: BootTime,
     /// The most that one slow answer adds.
@@ -72,12 +74,34 @@ impl<'a> Call<'a> {
     /// A call that begins now, with another timeout.
     pub fn within(pace: &'a Pace, limit: Duration) -> Self {
         let give_up = pace.context().now() + limit;
-        Call { pace, give_up, limit, latest: give_up + limit.saturating_mul(TIMEOUTS_MAX) }
+        Call { pace, op: "connect", give_up, limit, latest: give_up + limit.saturating_mul(TIMEOUTS_MAX) }
     }
 
     /// A call that began with the deadline `give_up`.
     pub fn until(pace: &'a Pace, give_up: BootTime) -> Self {
-        Call { pace, give_up, limit: pace.limit, latest: give_up + pace.limit.saturating_mul(TIMEOUTS_MAX) }
+        let latest = give_up + pace.limit.saturating_mul(TIMEOUTS_MAX);
+        Call { pace, op: "connect", give_up, limit: pace.limit, latest }
+    }
+
+    /// This call, as part of the operation `op`. Without it, the operation is `connect`.
+    #[must_use]
+    pub fn named(self, op: &'static str) -> Self {
+        Call { op, ..self }
+    }
+
+    /// The operation that its errors name.
+    pub fn op(self) -> &'static str {
+        self.op
+    }
+
+    /// The deadline that it began with. Another task continues the call from it, with [`Call::until`].
+    pub fn first_deadline(self) -> BootTime {
+        self.give_up
+    }
+
+    /// Whether it is too late for another request.
+    pub fn is_over(self) -> bool {
+        self.now() >= self.deadline()
     }
 
     /// This call, which nothing extends beyond `latest`.
