@@ -15,7 +15,7 @@ static ALLOCATOR: Counting = Counting;
 
 const USAGE: &str = "\
 Usage: leasehold-bench [OPTIONS] [STORE...]
-       leasehold-bench --peers [--chart | --primitives] [OPTIONS] [STORE...]
+       leasehold-bench --peers [--distant] [--chart | --primitives] [OPTIONS] [STORE...]
        leasehold-bench --primitives | --contention | --scale [OPTIONS] [STORE...]
        leasehold-bench [--json] [--check] etcd-held [COUNT...]
        leasehold-bench [--json] [--check] names [STORE...]
@@ -28,6 +28,7 @@ etcd-held: CPU share and losses with 10,000 and 100,000 held leases, or with eac
 zk-connections: 100 waiting and 50 holding processes on a stock ZooKeeper
 
       --peers   compare with other lock libraries under contention (needs Go, a JDK and Maven)
+      --distant put the server of that comparison about 5 ms away
       --chart   also write the ratios to dev/bench/peers.svg
       --primitives
                 a semaphore's requests and the rate of readers, beside the plain lock;
@@ -57,6 +58,7 @@ const STORES: &[(&str, Measure)] = &[
 #[derive(Debug, Default)]
 struct Options {
     peers: bool,
+    distant: bool,
     chart: bool,
     primitives: bool,
     contention: bool,
@@ -75,6 +77,7 @@ fn options() -> Result<Options, String> {
     for arg in std::env::args().skip(1) {
         match arg.as_str() {
             "--peers" => options.peers = true,
+            "--distant" => options.distant = true,
             "--chart" => options.chart = true,
             "--primitives" => options.primitives = true,
             "--contention" => options.contention = true,
@@ -97,7 +100,10 @@ fn options() -> Result<Options, String> {
         true => peers::names::STORES.contains(&store.as_str()),
         false => options.peers || store != peers::MYSQL,
     };
-    if !options.stores.iter().all(is_measured) || (options.chart && options.primitives) {
+    if !options.stores.iter().all(is_measured)
+        || (options.chart && options.primitives)
+        || (options.distant && !options.peers)
+    {
         Err(USAGE.to_owned())
     } else {
         Ok(options)
@@ -131,7 +137,7 @@ fn measure(options: &Options) -> Result<Report, Failure> {
         {
             eprintln!("{store} ...");
             let measured = if options.peers {
-                peers::measure(&mut report, store, options.quick, options.primitives)
+                peers::measure(&mut report, store, options.quick, options.primitives, options.distant)
             } else if options.contention {
                 peers::contention::measure(&mut report, store, options.quick)
             } else if options.scale {

@@ -4,6 +4,7 @@
 
 pub mod chart;
 pub mod contention;
+mod distance;
 mod driver;
 mod fleet;
 pub mod names;
@@ -14,6 +15,7 @@ mod server;
 
 use std::time::Duration;
 
+use self::distance::Distance;
 use self::driver::Driver;
 use self::fleet::Fleet;
 use self::server::Server;
@@ -98,13 +100,22 @@ const ROUND: Duration = Duration::from_secs(1);
 const ROUNDS: usize = 5;
 /// A JVM compiles its hot code during this time.
 const WARM_UP: Duration = Duration::from_secs(12);
+/// At a distance, round trips matter more than compiled code.
+const DISTANT_WARM_UP: Duration = Duration::from_secs(3);
 
 /// Compares one store with its peers. `quick` has fewer rounds and little warm-up.
-/// `primitives_only` measures only the rows of read-write locks and semaphores.
+/// `primitives_only` measures only the rows of read-write locks and semaphores. A server that `is_distant` is about 5 ms away,
+/// and its rows have no targets.
 ///
 /// # Errors
 /// When a server or a driver does not start, a call fails, or a name has conflicting holders.
-pub fn measure(report: &mut Report, store: &str, quick: bool, primitives_only: bool) -> Result<(), Failure> {
+pub fn measure(
+    report: &mut Report,
+    store: &str,
+    quick: bool,
+    primitives_only: bool,
+    is_distant: bool,
+) -> Result<(), Failure> {
     let is_wanted =
         |(of, _, (_, load), _): &&Row| *of == store && !(primitives_only && load.access == Access::Lease);
     let rows: Vec<_> = ROWS.iter().filter(is_wanted).collect();
@@ -112,18 +123,27 @@ pub fn measure(report: &mut Report, store: &str, quick: bool, primitives_only: b
         return Ok(());
     }
     let server = Server::start(store)?;
-    let mut fleet = Fleet::new(server.url())?;
-    if let Some(address) = server.address() {
-        let mut driver = if store == "etcd" { Driver::go()? } else { Driver::java()? };
-        let warm_up = if quick || store == "etcd" { ROUND } else { WARM_UP };
-        for &(_, library, (title, load), least) in rows {
-            let mut peer = |load, length| driver.round(library, address, load, length);
-            // Without holds the code of the load runs more often.
-            peer(Load { hold: Duration::ZERO, ..load }, warm_up)?;
-            fleet.round(load, ROUND)?;
-            let round = |is_ours| if is_ours { fleet.round(load, ROUND) } else { peer(load, ROUND) };
-            compare(report, &format!("{store}, {title}"), ["leasehold", library], least, quick, round)?;
-        }
+    let Some(direct) = server.address() else { return Ok(()) };
+    let distance = is_distant.then(|| Distance::to(direct)).transpose()?;
+    if is_distant {
+        report.note(format!("{store}: round trip"), distance::round_trip_ms()?, "ms");
+    }
+    let address = distance.as_ref().map_or(direct, Distance::address);
+    let mut fleet = Fleet::new(server.url().replace(&direct.to_string(), &address.to_string()))?;
+    let mut driver = if store == "etcd" { Driver::go()? } else { Driver::java()? };
+    let warm_up = if quick || store == "etcd" { ROUND } else { WARM_UP };
+    for &(_, library, (title, load), least) in rows {
+        let mut peer = |load, length| driver.round(library, address, load, length);
+        // Without holds the code of the load runs more often.
+        let brief = Load { hold: Duration::ZERO, ..load };
+        match &distance {
+            Some(distance) => distance.without_delay(|| peer(brief, warm_up.min(DISTANT_WARM_UP)))?,
+            None => peer(brief, warm_up)?,
+        };
+        fleet.round(load, ROUND)?;
+        let round = |is_ours| if is_ours { fleet.round(load, ROUND) } else { peer(load, ROUND) };
+        let least = least.filter(|_| !is_distant);
+        compare(report, &format!("{store}, {title}"), ["leasehold", library], least, quick, round)?;
     }
     Ok(())
 }
