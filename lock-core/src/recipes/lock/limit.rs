@@ -208,7 +208,8 @@ impl LimitRecord {
             let adopted = self.guarded(adopt).await;
             if caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. })) {
                 let now = self.client.now();
-                let patience = FIRST_WAIT.max(now.since(began) * GUARD_TURNS);
+                // A waiter that has only just joined sleeps before it even learns of this limit.
+                let patience = FIRST_WAIT + now.since(began) * GUARD_TURNS;
                 if self
                     .outwait_queue(caller, *patient_until.get_or_insert(give_up.min(now + patience)))
                     .await?
