@@ -104,6 +104,7 @@ impl Options {
         let mut profile = Profile::new(self.name)
             .with_durability(self.durability)
             .with_batch_max(self.keys_per_write)
+            .with_attempts_max(1)
             .with_joint_renewal(Declared::Yes)
             .with_reader_keep_for(Declared::Yes)
             .with_wait(if is_notified { WaitMode::Notify } else { WaitMode::Poll });

@@ -82,6 +82,7 @@ impl RedisBackend {
         // The server counts in whole milliseconds of its wall clock.
         .with_margin(Duration::from_millis(1))
         .with_batch_max(512)
+        .with_attempts_max(256)
         .with_wait(WaitMode::Notify)
         .with_order(leasehold_core::Order::Fifo)
         // With the server's usual settings a grant may be gone after its restart; only tokens go on rising.

@@ -51,6 +51,7 @@ impl SqliteBackend {
         )
         .with_margin(Duration::from_millis(1))
         .with_batch_max(500)
+        .with_attempts_max(1)
         .with_wait(WaitMode::Notify)
         .with_order(Order::Fifo)
         .with_durability(Durability::Disk);

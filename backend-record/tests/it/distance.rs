@@ -1,5 +1,6 @@
 //! Whole clients on a store that is far away, slow, full or unwilling, in virtual time.
 
+mod burst;
 mod overload;
 
 use std::collections::{HashMap, VecDeque};

@@ -226,7 +226,19 @@ impl Link<'_> {
         Ok(patiently(&self.site.context(), async || self.connect(&watchdog).await.inspect_err(note)).await?)
     }
 
+    /// As [`Link::patient_client`], with the wrapper that counts its calls.
+    pub(crate) async fn counting_client(&self) -> Result<(LeaseClient, Faulty), Failed> {
+        let watchdog = self.site.new_watchdog()?;
+        let store = patiently(&self.site.context(), async || self.backend(&watchdog).await).await?;
+        let calls = Faulty::new(store, watchdog.context());
+        Ok((LeaseClient::new(calls.clone(), &watchdog), calls))
+    }
+
     async fn connect(&self, watchdog: &Watchdog) -> Result<LeaseClient, BackendError> {
+        Ok(LeaseClient::with_backend(self.backend(watchdog).await?, watchdog))
+    }
+
+    async fn backend(&self, watchdog: &Watchdog) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let (harness, context) = (&self.site.harness, watchdog.context());
         let mut backend: Arc<dyn LeaseBackend> = match (&self.way, harness.over_tcp()) {
             (Way::Proxy(proxy), Ok(tcp)) => tcp.connect_at(context, proxy.addr()).await?,
@@ -238,7 +250,7 @@ impl Link<'_> {
             clients.borrow_mut().push(delayed.clone());
             backend = Arc::new(delayed);
         }
-        Ok(LeaseClient::with_backend(backend, watchdog))
+        Ok(backend)
     }
 
     /// How many of its connections have ended. Zero without a proxy.

@@ -16,6 +16,8 @@ pub struct Sizes {
     pub too_many_leases: usize,
     /// Readers of one name in one client.
     pub readers: usize,
+    /// Tasks of one client that ask for the same read lock or semaphore at once.
+    pub burst: usize,
     /// Permits in one call.
     pub permits: u32,
     /// Clients that wait at the same time.
@@ -37,6 +39,7 @@ impl Sizes {
             leases: 10_000,
             too_many_leases: 1_000,
             readers: 100,
+            burst: 1_000,
             permits: 800,
             waiting_clients: 200,
             waiters_per_name: 200,
@@ -55,6 +58,7 @@ impl Sizes {
             leases: 200,
             too_many_leases: 400,
             readers: 30,
+            burst: 150,
             permits: 160,
             waiting_clients: 12,
             waiters_per_name: 8,
@@ -69,8 +73,15 @@ impl Sizes {
         let full = Sizes::full();
         // Every read and write of a record is an HTTP request. A set of permits is renewed as a whole, with two for each
         // permit. Each reader that leaves reads the slots of all others, and each waiter reads after every hand-over.
-        let over_http =
-            Sizes { leases: 1_000, readers: 50, permits: 200, waiters_per_name: 40, names: 50, ..full };
+        let over_http = Sizes {
+            leases: 1_000,
+            readers: 50,
+            burst: 200,
+            permits: 200,
+            waiters_per_name: 40,
+            names: 50,
+            ..full
+        };
         match profile.name {
             // A waiter in a queue also reads and refreshes that, which more than triples its requests.
             "k8s" if profile.order == Order::Fifo => Sizes { waiting_clients: 80, ..over_http },
@@ -79,6 +90,8 @@ impl Sizes {
             "postgres-advisory" => Sizes { leases: 60, too_many_leases: 100, permits: 16, ..full },
             // The server takes 60 connections from one address, and all clients of a run have the same.
             "zk" => Sizes { waiting_clients: 25, reading_clients: 25, ..full },
+            // They serve so many within a minute. The client's part is the same on every store.
+            "redis" | "sqlite" | "postgres" => Sizes { burst: 10_000, ..full },
             _ => full,
         }
     }

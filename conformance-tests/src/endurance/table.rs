@@ -1,7 +1,7 @@
 //! The table of the endurance group.
 
 use crate::case::cases;
-use crate::cases::endurance::{capacity, crowd, distance, growth, outage, overload};
+use crate::cases::endurance::{burst, capacity, crowd, distance, growth, outage, overload};
 use crate::{Case, Need};
 
 /// So many cases at the top of the table mostly sleep, and run together. Each of the others has the server to itself.
@@ -32,10 +32,14 @@ pub const CASES: &[Case] = cases! {
         => growth::single_use_names_leave_nothing;
     "endurance/denials_end_nobody" needs [Need::DENIAL] proven_by []
         => outage::denials_end_nobody;
+    "endurance/burst_of_readers_is_served" needs [Need::READERS] proven_by []
+        => burst::burst_of_readers_is_served;
     "endurance/throttling_ends_nobody" needs [Need::THROTTLING] proven_by []
         => outage::throttling_ends_nobody;
     "endurance/blocked_writes_end_nobody" needs [Need::BLOCKED_WRITES] proven_by []
         => outage::blocked_writes_end_nobody;
+    "endurance/burst_of_permits_is_served" needs [Need::Fenced] proven_by []
+        => burst::burst_of_permits_is_served;
     "endurance/restart_ends_nobody" needs [Need::RESTART] proven_by []
         => outage::restart_ends_nobody;
     "endurance/waiting_clients_leave_room" needs [] proven_by []

@@ -72,6 +72,8 @@ macro_rules! pass {
 
 pass!(
     slow_store_keeps_its_holder,
+    burst_of_readers_is_served,
+    burst_of_permits_is_served,
     many_readers_are_kept,
     many_permits_are_kept,
     many_leases_are_kept,

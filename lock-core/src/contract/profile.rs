@@ -88,6 +88,9 @@ pub struct Profile {
     pub name: &'static str,
     /// The maximum number of renewals in one call of `renew`.
     pub batch_max: usize,
+    /// How many attempts for one read lock or semaphore a client sends concurrently; 16 by default. One suits a store on which
+    /// such attempts would only conflict. An emulated mode sends at least the default.
+    pub attempts_max: usize,
     /// The store's time granularity, which is subtracted from every grant in addition to the drift.
     pub margin: Duration,
     /// Shortest TTL.
@@ -147,12 +150,15 @@ pub enum Declared {
 }
 
 impl Profile {
+    pub(crate) const ATTEMPTS_MAX: usize = 16;
+
     /// The default profile: exclusive leases with a TTL in each record, polling waiters, value tokens, no
     /// queue, batches of 512, TTLs from 100 ms to 366 days, and no durability.
     pub const fn new(name: &'static str) -> Self {
         Profile {
             name,
             batch_max: 512,
+            attempts_max: Self::ATTEMPTS_MAX,
             margin: Duration::from_millis(1),
             ttl_min: Duration::from_millis(100),
             ttl_max: Duration::from_secs(366 * 24 * 3600),
@@ -210,6 +216,13 @@ impl Profile {
     #[must_use]
     pub const fn with_batch_max(mut self, batch_max: usize) -> Self {
         self.batch_max = batch_max;
+        self
+    }
+
+    /// Sets the number of concurrent attempts for one read lock or semaphore.
+    #[must_use]
+    pub const fn with_attempts_max(mut self, attempts_max: usize) -> Self {
+        self.attempts_max = attempts_max;
         self
     }
 

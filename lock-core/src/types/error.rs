@@ -141,6 +141,14 @@ impl BackendError {
         Self::new(kind, Effect::None, backend, op, message)
     }
 
+    /// This error, for a call that has waited behind the failed one.
+    pub(crate) fn for_unsent_call(&self) -> Self {
+        let mut error = self.without_source();
+        // why: that call has sent nothing.
+        error.0.effect = Effect::None;
+        error
+    }
+
     /// Adds the name of the affected lease.
     #[must_use]
     pub fn with_name(mut self, name: &LeaseName) -> Self {

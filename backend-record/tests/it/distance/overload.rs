@@ -112,7 +112,7 @@ async fn a_renewal_gets_the_only_connection_of_a_full_server() {
 #[tokio::test(start_paused = true)]
 async fn a_task_behind_one_that_has_no_answer_does_not_report_the_name_as_held() {
     let far = Far::new(NEAR, 128);
-    let lock = far.client().await.lock("job").wait(SECOND);
+    let lock = far.client().await.lock("job").wait(SECOND / 4);
     far.server.lock().round_trip = SECOND * 60;
     for result in join_all([lock.acquire(), lock.acquire()]).await {
         assert!(matches!(result, Err(Error::Backend(_))), "{result:?}");

@@ -1,5 +1,6 @@
 //! The bodies of the endurance cases.
 
+pub(crate) mod burst;
 pub(crate) mod capacity;
 pub(crate) mod crowd;
 pub(crate) mod distance;

@@ -43,6 +43,8 @@ pub(crate) struct Pursuit<'a> {
     route: Option<&'a Arc<Route>>,
     /// See [`Permits::spared`](crate::Permits::spared).
     pub(super) spared: u32,
+    /// From when the wait for a ticket counts towards the next attempt's timeout.
+    pub(super) late_from: Option<BootTime>,
     owner: OwnerId,
     /// The store may hold a grant that nobody has taken over.
     unclear: bool,
@@ -59,7 +61,17 @@ impl<'a> Pursuit<'a> {
         route: Option<&'a Arc<Route>>,
     ) -> Self {
         let owner = OwnerId::random();
-        Pursuit { client, name, settings, route, spared: 0, owner, unclear: false, late_until: None }
+        Pursuit {
+            client,
+            name,
+            settings,
+            route,
+            spared: 0,
+            late_from: None,
+            owner,
+            unclear: false,
+            late_until: None,
+        }
     }
 
     fn backend(&self) -> Arc<dyn LeaseBackend> {
@@ -155,10 +167,12 @@ impl<'a> Pursuit<'a> {
         let request = self.request(sent_at, floor);
         let (backend, limit) = (self.backend(), self.timeout().min(self.settings.ttl));
         let is_emulated = self.route.is_some_and(|route| route.is_emulated);
+        let start =
+            self.late_from.take().map_or(sent_at, |from| from.clamp(sent_at - limit / 4 * 3, sent_at));
         let mut attempting = Attempting {
             attempt: Some(Box::pin(async move { backend.acquire(&request).await })),
             // A grant that takes longer than its TTL is worthless.
-            timeout: client.call_timeout(sent_at, limit, sent_at + self.settings.ttl),
+            timeout: client.call_timeout(start, limit, sent_at + self.settings.ttl),
             pursuit: self,
         };
         let answer = attempting.answer().await;

@@ -1,23 +1,21 @@
 //! The queue of one client for one name: only the task at its head contends in the store.
 //!
 //! The head keeps its place until its lease ends. The next task then joins the store's queue behind other processes, so
-//! a client with many tasks gets the same share as a client with one.
+//! a client with many tasks gets the same share as a client with one. The queues of readers and of the
+//! [throttle](super::throttle) have room for several tasks at their head.
 //!
 //! A queue exists as long as it has members. They are counted under the lock of the table,
 //! so that the last one takes it out, whoever leaves at the same time (checked under shuttle).
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::engine::cell::LeaseCell;
 use crate::types::sync::{Mutex, lock};
-use crate::{BootTime, Contention, HolderInfo, HolderView, LeaseName};
-
-/// Until then, the tasks behind an unanswered attempt assume that it takes the name or finds it held.
-const STALLED_AFTER: Duration = Duration::from_millis(500);
+use crate::{BackendError, BootTime, Contention, HolderInfo, HolderView, LeaseName};
 
 #[derive(Default)]
 pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
@@ -25,10 +23,23 @@ pub(crate) struct LocalQueues(Mutex<HashMap<LeaseName, LocalQueue>>);
 struct LocalQueue {
     head: Arc<Semaphore>,
     members: usize,
-    /// From when the attempts since the last grant or refusal count as stalled.
-    stalled_at: Option<BootTime>,
+    status: Status,
+    /// Set while somebody waits for the result of the head's attempt.
+    on_result: Option<Arc<Notify>>,
     /// The lease of the head, once it has one.
     holder: Option<(crate::types::sync::Arc<LeaseCell>, HolderInfo)>,
+}
+
+/// How the attempts at the head of a queue have fared.
+#[derive(Clone, Default)]
+pub(super) struct Status {
+    is_asking: bool,
+    /// The last grant or refusal.
+    pub(super) answered_at: Option<BootTime>,
+    /// The last failure since then, and its time.
+    pub(super) failure: Option<(BackendError, BootTime)>,
+    /// When an attempt last ended, or a task passed the queue.
+    moved_at: Option<BootTime>,
 }
 
 /// A place in a queue, and its head once it is granted; dropped, the next one comes forward.
@@ -39,9 +50,9 @@ pub(crate) struct Place {
 }
 
 impl LocalQueues {
-    /// Waits for the head of the queue of `name`. Cancel-safe: dropping it leaves the queue.
-    pub(crate) async fn enter(self: &Arc<Self>, name: &LeaseName) -> Place {
-        let (mut place, head) = self.join(name);
+    /// Waits for the head of the queue of `name`, which has room for `width` tasks. Cancel-safe: dropping it leaves the queue.
+    pub(crate) async fn enter(self: &Arc<Self>, name: &LeaseName, width: usize) -> Place {
+        let (mut place, head) = self.join(name, width);
         if crate::mutant!(LineIsSkipped) {
             return place;
         }
@@ -54,12 +65,13 @@ impl LocalQueues {
     }
 
     /// A place at the end of the queue, made before the wait, so that a cancelled wait leaves it too.
-    fn join(self: &Arc<Self>, name: &LeaseName) -> (Place, Arc<Semaphore>) {
+    fn join(self: &Arc<Self>, name: &LeaseName, width: usize) -> (Place, Arc<Semaphore>) {
         let mut queues = lock(&self.0);
         let queue = queues.entry(name.clone()).or_insert_with(|| LocalQueue {
-            head: Arc::new(Semaphore::new(1)),
+            head: Arc::new(Semaphore::new(width.clamp(1, Semaphore::MAX_PERMITS))),
             members: 0,
-            stalled_at: None,
+            status: Status::default(),
+            on_result: None,
             holder: None,
         });
         queue.members += 1;
@@ -74,9 +86,22 @@ impl LocalQueues {
         Some(Contention::new(Some(view), remaining))
     }
 
-    /// Whether the head's attempts have been failing, or waiting for an answer.
-    pub(crate) fn is_stalled(&self, name: &LeaseName, now: BootTime) -> bool {
-        lock(&self.0).get(name).and_then(|queue| queue.stalled_at).is_some_and(|at| now >= at)
+    pub(super) fn status(&self, name: &LeaseName) -> Status {
+        lock(&self.0).get(name).map(|queue| queue.status.clone()).unwrap_or_default()
+    }
+
+    /// The end of the head's attempt, if one is in flight and the one before it has not failed.
+    pub(super) fn next_result(&self, name: &LeaseName) -> Option<OwnedNotified> {
+        let mut queues = lock(&self.0);
+        let queue = queues.get_mut(name).filter(|it| it.status.is_asking && it.status.failure.is_none())?;
+        Some(Arc::clone(queue.on_result.get_or_insert_default()).notified_owned())
+    }
+
+    /// Whether the queue has stood still after `since`. Only one task is told so, and may pass it.
+    pub(super) fn may_pass(&self, name: &LeaseName, since: BootTime, now: BootTime) -> bool {
+        let mut queues = lock(&self.0);
+        let still = queues.get_mut(name).filter(|queue| queue.status.moved_at <= Some(since));
+        still.map(|queue| queue.status.moved_at = Some(now)).is_some()
     }
 
     /// How many tasks of this client wait for `name`, or hold it after a wait.
@@ -92,37 +117,38 @@ impl LocalQueues {
 
 impl Place {
     /// Its task begins an attempt.
-    pub(crate) fn asks(&self, now: BootTime) {
+    pub(super) fn asks(&self) {
         if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
-            queue.stalled_at.get_or_insert(now + STALLED_AFTER);
+            queue.status.is_asking = true;
         }
     }
 
-    /// That attempt has failed.
-    pub(crate) fn failed(&self, now: BootTime) {
-        if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
-            queue.stalled_at = Some(now);
-        }
-    }
-
-    /// The store has answered that attempt.
-    pub(crate) fn answered(&self) {
-        if let Some(queue) = lock(&self.queues.0).get_mut(&self.name) {
-            queue.stalled_at = None;
+    /// That attempt has ended, with a `failure` or else with the store's answer.
+    pub(super) fn report(&self, failure: Option<&BackendError>, now: BootTime) {
+        let on_result = lock(&self.queues.0).get_mut(&self.name).and_then(|queue| {
+            queue.status = Status {
+                is_asking: false,
+                answered_at: if failure.is_some() { queue.status.answered_at } else { Some(now) },
+                failure: failure.map(|error| (error.for_unsent_call(), now)),
+                moved_at: Some(now),
+            };
+            queue.on_result.take()
+        });
+        if let Some(on_result) = on_result {
+            on_result.notify_waiters();
         }
     }
 
     /// Hands the place to the lease that its task was granted.
-    pub(crate) fn hold(self, cell: &crate::types::sync::Arc<LeaseCell>, info: &HolderInfo) {
+    pub(crate) fn hold(self, cell: &crate::types::sync::Arc<LeaseCell>, info: &HolderInfo, now: BootTime) {
         if crate::mutant!(LocalPlaceEndsAtGrant) {
             return;
         }
         let holder = (crate::types::sync::Arc::clone(cell), info.clone());
-        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| {
-            queue.stalled_at = None;
-            queue.holder.replace(holder)
-        });
+        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| queue.holder.replace(holder));
         drop(earlier);
+        // Only now, so that a task that waits for this result sees the holder.
+        self.report(None, now);
         cell.keep_place(self);
     }
 }
@@ -156,7 +182,7 @@ mod model {
                     let queues = StdArc::clone(&queues);
                     shuttle::thread::spawn(move || {
                         let name: LeaseName = "n".parse().expect("legal");
-                        let place = futures_util::FutureExt::now_or_never(queues.enter(&name));
+                        let place = futures_util::FutureExt::now_or_never(queues.enter(&name, 1));
                         drop(place);
                     })
                 })
@@ -201,7 +227,7 @@ mod tests {
                     for round in 0..QUEUES {
                         // A name of its own: the next round would take out what this one left.
                         let name: LeaseName = format!("n{round}").parse().expect("legal");
-                        let mut place = Box::pin(queues.enter(&name));
+                        let mut place = Box::pin(queues.enter(&name, 1));
                         let head = place.as_mut().now_or_never();
                         meet(&joined, round);
                         drop((head, place));
@@ -217,10 +243,10 @@ mod tests {
     async fn one_at_a_time_and_nothing_is_left() {
         let queues = Arc::new(LocalQueues::default());
         let name: LeaseName = "n".parse().expect("legal");
-        let first = queues.enter(&name).await;
-        let mut second = Box::pin(queues.enter(&name));
+        let first = queues.enter(&name, 1).await;
+        let mut second = Box::pin(queues.enter(&name, 1));
         assert!(poll_immediate(second.as_mut()).await.is_none());
-        let mut third = Box::pin(queues.enter(&name));
+        let mut third = Box::pin(queues.enter(&name, 1));
         assert!(poll_immediate(third.as_mut()).await.is_none());
         drop(third);
         drop(first);

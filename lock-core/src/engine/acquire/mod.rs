@@ -4,6 +4,7 @@
 //! when they are dropped (I7).
 
 mod attempt;
+mod entering;
 pub(crate) mod handover;
 pub(crate) mod local_queue;
 pub(crate) mod meter;
@@ -11,6 +12,7 @@ mod nesting;
 pub(crate) mod outcome;
 pub(crate) mod readers;
 mod step;
+pub(crate) mod throttle;
 pub(crate) mod token_marks;
 pub(crate) mod waited;
 
@@ -19,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use futures_util::future::poll_immediate;
+use futures_util::future::{BoxFuture, join};
 use tracing::Instrument;
 
 use crate::engine::events;
@@ -28,23 +30,30 @@ use crate::kit::readers::{Group, has_groups};
 use crate::kit::retry::DENIAL_MAX;
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Lease, LeaseClient, LeaseName,
-    Order, OwnerId, Settings, TryAcquire, Wait, Waiter,
+    OwnerId, Settings, TryAcquire, Wait, Waiter,
 };
 use attempt::Pursuit;
+use entering::{at_head, has_room_for_reader, spared, will_wait};
 use local_queue::Place;
 use meter::Acquiring;
 use readers::Gate;
 use step::{Action, Blocker, Event, Subscription, WaitState};
 pub(crate) use step::{FIRST_WAIT, Role};
+use throttle::Ticket;
 
 /// How long a waiter stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
+
+/// Starts the reads that the caller needs after a grant, so that they share the attempt's round trip.
+pub(crate) type Prefetch = dyn Fn() -> BoxFuture<'static, ()> + Send + Sync;
 
 /// One wait of the user, which may consist of several acquires. They share a deadline, a backoff and an observer.
 pub(crate) struct Waiting<'a> {
     pub(crate) client: &'a LeaseClient,
     state: WaitState,
     observer: Option<&'a mut (dyn FnMut(&Contention) + Send)>,
+    /// Runs beside each attempt that the store has called for.
+    pub(crate) prefetch: Option<&'a Prefetch>,
 }
 
 impl<'a> Waiting<'a> {
@@ -57,7 +66,7 @@ impl<'a> Waiting<'a> {
         if settings.outlasts_denials {
             state.denial_limit = DENIAL_MAX;
         }
-        Waiting { client, state, observer: None }
+        Waiting { client, state, observer: None, prefetch: None }
     }
 
     pub(crate) fn observed_by(self, observer: &'a mut (dyn FnMut(&Contention) + Send)) -> Self {
@@ -202,41 +211,69 @@ impl<'a> Waiting<'a> {
         let (client, local) = (self.client, route.map_or(name, |route| &route.local));
         // A nested caller must not wait behind tasks that the store does not show.
         let deadlock = route.and_then(|route| route.deadlock.as_ref());
-        let mut may_pass = role == Role::Permit;
         // Dropped in reverse, so that the next task starts after this one has left the store.
         let mut place: Option<Place> = None;
+        let mut ticket: Option<Ticket> = None;
         let mut pursuit = Pursuit::new(client, name, settings, route);
         let mut waiter: Option<(OwnerId, Box<dyn Waiter>)> = None;
-        let (mut seen, mut lease, mut error) = (Contention::default(), None, None);
+        let (mut seen, mut lease, mut error) = (Contention::default(), None, None::<AcquireError>);
         let mut event = Event::Start(role);
         loop {
             let now = if self.is_try() && route.is_none() { BootTime::ZERO } else { client.now() };
             let action = self.state.step(event, now);
-            match (&place, event, action) {
-                (Some(place), Event::Refused { .. }, _) => place.answered(),
-                (Some(place), Event::Failed { .. } | Event::Denied { .. }, _) => place.failed(now),
-                (Some(place), _, Action::Attempt) => place.asks(now),
-                _ => {}
+            // An exclusive grant is reported with its holder.
+            let own = place.iter().filter(|_| event != Event::Granted || route.is_some());
+            report(own.chain(ticket.iter().flat_map(Ticket::places)), event, error.as_ref(), now);
+            if !matches!(action, Action::Attempt | Action::Subscribe(_) | Action::Revise { .. }) {
+                ticket = None;
             }
+            let is_arriving = event == Event::Start(role);
+            // The one task that waits for permits in the store needs no ticket.
+            if let (Action::Attempt, Some(route), None) = (action, route, &ticket)
+                && (role == Role::Reader || place.is_none())
+            {
+                let deadline = self.state.deadline();
+                let mut taking = Box::pin(Ticket::take(client, route, place.is_some(), now, deadline));
+                match gate.beside(taking.as_mut()).await {
+                    Ok(taken) => (ticket, pursuit.late_from) = (Some(taken), Some(now.max(deadline))),
+                    Err(failure) => {
+                        event = failed(error.insert(failure.with_name(name).into()).backend());
+                        continue;
+                    }
+                }
+            }
+            if let (Some(place), Action::Attempt) = (&place, action) {
+                place.asks();
+            }
+            let is_called = |(_, waiter): &(OwnerId, Box<dyn Waiter>)| {
+                event == Event::Woken { lag: Some(Duration::ZERO) } || waiter.is_first()
+            };
+            let prefetch = self.prefetch.filter(|_| waiter.as_ref().is_some_and(is_called));
             event = match action {
                 Action::Enter(_) if deadlock.is_some() => {
                     Event::AtHead { pause: None, has_just_waited: false }
                 }
-                Action::Enter(_) if role == Role::Reader => at_head(client, local),
-                Action::Enter(_) if std::mem::take(&mut may_pass) && !will_wait(client, local) => {
+                Action::Enter(_) if is_arriving && role == Role::Reader => at_head(client, local),
+                Action::Enter(_) if is_arriving && role == Role::Permit && !will_wait(client, local) => {
                     Event::Passed
                 }
                 Action::Enter(until) => {
-                    place = self.enter(local, role, until).await;
+                    let entered = gate.beside(pin!(self.enter(local, role, until))).await;
+                    place = entered.map_err(|error| error.with_name(name))?;
                     match place {
                         Some(_) => at_head(client, local),
-                        // Nothing shows that the name is held, so this task asks for itself.
-                        None if client.0.queues.is_stalled(local, client.now()) => Event::Passed,
                         None => {
                             seen = client.0.queues.contention(local, client.now()).unwrap_or(seen);
                             Event::Done
                         }
                     }
+                }
+                Action::Subscribe(_)
+                    if role == Role::Reader
+                        && deadlock.is_none()
+                        && !has_room_for_reader(client, local, &mut place) =>
+                {
+                    Event::Crowded
                 }
                 Action::Yield(until) => {
                     client.0.watchdog.sleep_until(until).await;
@@ -266,7 +303,9 @@ impl<'a> Waiting<'a> {
                     let woken = gate.beside(pin!(client.by(until, waiter.wait(&seen)))).await;
                     woken.map_or(Event::Done, |()| Event::Woken { lag: waiter.lag() })
                 }
-                Action::Attempt => match attempt(&mut pursuit, spared(client, route, &place), gate).await {
+                Action::Attempt => match attempt(&mut pursuit, spared(client, route, &place), prefetch, gate)
+                    .await
+                {
                     Ok(TryAcquire::Granted(granted)) => {
                         lease = Some(granted);
                         Event::Granted
@@ -329,10 +368,8 @@ impl<'a> Waiting<'a> {
                         // The store does not know that this grant ends the wait.
                         leave(client, waiter).await;
                     }
-                    match place {
-                        Some(place) if route.is_none() => place.hold(&lease.cell, &settings.holder),
-                        Some(place) => place.answered(),
-                        None => {}
+                    if let Some(place) = place.filter(|_| route.is_none()) {
+                        place.hold(&lease.cell, &settings.holder, now);
                     }
                     return Ok(TryAcquire::Granted(lease));
                 }
@@ -351,43 +388,37 @@ impl<'a> Waiting<'a> {
             };
         }
     }
-
-    /// Waits for the head of the local queue. The observer sees the client's own lease, as the store would report it.
-    async fn enter(&mut self, name: &LeaseName, role: Role, until: BootTime) -> Option<Place> {
-        let client = self.client;
-        let mut entering = pin!(client.0.queues.enter(name));
-        if let Some(place) = poll_immediate(&mut entering).await {
-            return Some(place);
-        }
-        if let Some(seen) = client.0.queues.contention(name, client.now()).filter(|_| role != Role::Internal)
-        {
-            self.observe(&seen);
-        }
-        client.by(until, entering).await
-    }
 }
 
-/// Whether a caller for permits has just had to wait, and no other task of its client waits now.
-fn will_wait(client: &LeaseClient, local: &LeaseName) -> bool {
-    client.profile().order == Order::Fifo
-        && client.0.waited.is_recent(local, client.now())
-        && client.0.queues.members(local) == 0
-}
-
-/// How many tasks of this client wait for permits ahead of the caller. The store knows the first of them.
-fn spared(client: &LeaseClient, route: Option<&Arc<Route>>, place: &Option<Place>) -> u32 {
-    let route =
-        route.filter(|route| route.role() == Role::Permit && route.deadlock.is_none() && place.is_none());
-    route.map_or(0, |route| client.0.queues.members(&route.local).saturating_sub(1) as u32)
+/// Tells the tasks behind `places` how a request has ended. An error about the request itself says nothing about theirs.
+fn report<'a>(
+    places: impl Iterator<Item = &'a Place>,
+    event: Event,
+    error: Option<&AcquireError>,
+    now: BootTime,
+) {
+    let failure = match event {
+        Event::Granted | Event::Refused { .. } | Event::Hopeless => None,
+        Event::Failed { is_outage: true, .. } | Event::Denied { .. } => error.and_then(AcquireError::backend),
+        _ => return,
+    };
+    places.for_each(|place| place.report(failure, now));
 }
 
 async fn attempt(
     pursuit: &mut Pursuit<'_>,
     spared: u32,
+    prefetch: Option<&Prefetch>,
     gate: &mut Gate,
 ) -> Result<TryAcquire, AcquireError> {
     pursuit.spared = spared;
-    let answer = gate.beside(pin!(pursuit.attempt())).await;
+    let answer = {
+        let attempt = pin!(pursuit.attempt());
+        match prefetch {
+            Some(prefetch) => join(gate.beside(attempt), prefetch()).await.0,
+            None => gate.beside(attempt).await,
+        }
+    };
     // A queue entry would keep the number, although it joins only after those tasks.
     pursuit.spared = 0;
     answer
@@ -401,14 +432,6 @@ async fn subscribe(
 ) -> Option<Result<Box<dyn Waiter>, BackendError>> {
     // Boxed, because every acquire would copy this large future, although few subscribe.
     gate.beside(Box::pin(client.by(until, pursuit.waiter())).as_mut()).await
-}
-
-fn at_head(client: &LeaseClient, name: &LeaseName) -> Event {
-    let now = client.now();
-    Event::AtHead {
-        pause: client.0.handover.as_ref().and_then(|handover| handover.owed(name, now)),
-        has_just_waited: client.profile().order == Order::Fifo && client.0.waited.take(name, now),
-    }
 }
 
 fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>) -> Event {

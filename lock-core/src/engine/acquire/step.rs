@@ -12,8 +12,8 @@
 //! ```
 //!
 //! 1. **Local queue.** Only the first of a client's tasks contends in the store. It [yields](super::handover) first if
-//!    it has just released the name. A try skips the queue, and makes one attempt. Readers skip it too, so that they enter
-//!    together, and a caller for permits enters it only after a refusal.
+//!    it has just released the name. A try skips the queue, and makes one attempt. A caller for permits enters it only
+//!    after a refusal. Readers have a queue of their own, in which they wait only if many of them wait in the store.
 //! 2. **Subscribe, then attempt, then wait**, so that no release is missed (I9). After a
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt. Then, and for a
 //!    reader, a queue that reports the name as blocked replaces that attempt.
@@ -91,6 +91,8 @@ pub(super) enum Event {
     },
     /// This task makes an attempt before it enters the local queue.
     Passed,
+    /// This reader has not subscribed, because its client has enough readers in the store's queue.
+    Crowded,
     /// The attempt assumed another limit than the stored one.
     Outdated,
     /// The wait cannot succeed.
@@ -233,7 +235,7 @@ impl WaitState {
         self.deadline() == self.started
     }
 
-    fn deadline(&self) -> BootTime {
+    pub(super) fn deadline(&self) -> BootTime {
         self.until.unwrap_or(self.started)
     }
 
@@ -279,8 +281,15 @@ impl WaitState {
             }
             (_, Event::AtHead { .. }) if !is_first_round => {
                 self.answered(now);
-                Action::Subscribe(BootTime::MAX)
+                // The reader that made room was most likely admitted.
+                if self.acquire.role == Role::Reader {
+                    Action::Attempt
+                } else {
+                    Action::Subscribe(BootTime::MAX)
+                }
             }
+            (_, Event::Crowded) if is_first_round => Action::Attempt,
+            (_, Event::Crowded) => Action::Enter(self.deadline()),
             (_, Event::Hopeless) => Action::TimeOut,
             // Only the revision ends an outage: a store that refuses writes still reports an outdated limit.
             (_, Event::Outdated) => self.outdated(now),

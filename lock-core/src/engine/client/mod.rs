@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use crate::engine::acquire::handover::Handover;
 use crate::engine::acquire::local_queue::LocalQueues;
+use crate::engine::acquire::throttle::Throttle;
 use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
 use crate::engine::watchdog::{IoTask, Lanes, ReleaseTask};
@@ -53,6 +54,7 @@ pub(crate) struct ClientInner {
     /// None where the store's queue serves every waiter.
     pub(crate) handover: Option<Handover>,
     pub(crate) queues: Arc<LocalQueues>,
+    pub(crate) throttle: Throttle,
     pub(crate) waited: Waited,
     pub(crate) token_marks: TokenMarks,
     /// The state that all revocation listeners of this client share. The first one creates it.
@@ -125,6 +127,7 @@ impl LeaseClient {
             pending,
             handover,
             queues: Arc::default(),
+            throttle: Throttle::default(),
             waited: Waited::default(),
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),

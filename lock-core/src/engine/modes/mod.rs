@@ -6,6 +6,7 @@
 
 mod bundle;
 mod permits;
+mod preview;
 mod readers;
 mod turn;
 

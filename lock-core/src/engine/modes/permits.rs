@@ -10,9 +10,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use futures_util::FutureExt;
 use futures_util::future::try_join;
 
 use super::bundle::{Bundle, acquire_all, release_all};
+use super::preview::{Preview, stored_limit};
 use super::turn::{Place, Turn};
 use super::{Adapter, REFRESH, Refreshing};
 use crate::engine::acquire::{FIRST_WAIT, readers};
@@ -136,6 +138,7 @@ struct State {
     released: Option<u32>,
     /// A free permit was refused, for a waiter in its own queue. Nobody announces when that one leaves.
     must_poll: bool,
+    preview: Option<Preview>,
 }
 
 impl Emulated {
@@ -151,13 +154,9 @@ impl Emulated {
 
     /// Whether the stored limit is the one that `request` follows from.
     async fn is_current(&self, request: &AcquireRequest) -> Result<bool, BackendError> {
-        let (Some(values), Some(expected)) = (self.client.backend().facets().fenced, &request.limit_record)
-        else {
-            return Ok(true);
-        };
+        let Some(expected) = &request.limit_record else { return Ok(true) };
         let asked_at = self.client.now();
-        let found = values.get(&self.semaphore.limit(), Semaphore::LIMIT_KEY).await?;
-        let is_current = found.is_some_and(|found| *found.value == **expected);
+        let is_current = stored_limit(&self.client, &self.semaphore).await?.as_deref() == Some(expected);
         self.state.locked().read_at = is_current.then_some(asked_at);
         Ok(is_current)
     }
@@ -173,8 +172,21 @@ impl Emulated {
         Ok(seen)
     }
 
+    /// The permits as they were read beside the attempt that won the gate, if the limit was current then.
+    fn previewed(&self, request: &AcquireRequest, now: BootTime) -> Option<Vec<Inspection>> {
+        let Preview { asked_at, limit, permits } = self.state.locked().preview.take()?;
+        let is_fresh = self.place.first_since()? <= asked_at && now < asked_at + REFRESH / 2;
+        let is_current = limit.as_deref() == request.limit_record.as_deref();
+        if !is_fresh || !is_current || permits.len() != permits_of(request).span as usize {
+            return None;
+        }
+        self.state.locked().read_at = Some(asked_at);
+        Some(permits)
+    }
+
     async fn attempt(&self, request: &AcquireRequest, is_first: bool) -> Result<Attempt, BackendError> {
         let (permits, now) = (permits_of(request), self.client.now());
+        let previewed = self.previewed(request, now);
         let (is_recent, refused, mut likely) = {
             let mut state = self.state.locked();
             (state.span, state.must_poll) = (permits.span, false);
@@ -182,7 +194,7 @@ impl Emulated {
             let is_new_head = !std::mem::replace(&mut state.was_first, is_first) && is_first;
             let trusted_for = if is_new_head { RECENTLY } else { REFRESH / 2 };
             (
-                state.read_at.is_some_and(|at| now < at + trusted_for),
+                previewed.is_some() || state.read_at.is_some_and(|at| now < at + trusted_for),
                 state.refused.clone(),
                 state.released.take(),
             )
@@ -219,7 +231,7 @@ impl Emulated {
         let is_plain = permits.count == 1 && permits.capacity == permits.span;
         let likely = likely
             .filter(|index| is_plain && *index < permits.usable && (*index == 0 || !self.prefers_first));
-        let attempt = self.choose_and_take(request, &before, likely).await?;
+        let attempt = self.choose_and_take(request, &before, likely, previewed).await?;
         Ok(match attempt {
             Attempt::Held(seen) => Attempt::Held(Contention { largest_ahead, ..seen }),
             granted => granted,
@@ -231,13 +243,17 @@ impl Emulated {
         request: &AcquireRequest,
         before: &[Mode],
         mut likely: Option<u32>,
+        mut previewed: Option<Vec<Inspection>>,
     ) -> Result<Attempt, BackendError> {
         let (permits, mut reserved, mut last) = (permits_of(request), Vec::new(), Contention::default());
         for round in 0..ROUNDS_MAX {
             let mut chosen = Vec::from_iter(likely.take());
             let is_guess = !chosen.is_empty();
             if !is_guess {
-                let seen = self.inspect_permits(permits.span).await?;
+                let seen = match previewed.take() {
+                    Some(seen) => seen,
+                    None => self.inspect_permits(permits.span).await?,
+                };
                 let is_taken =
                     |(index, permit): (u32, &Inspection)| permit.is_taken() || reserved.contains(&index);
                 let taken: Vec<bool> = (0..).zip(&seen).map(is_taken).collect();
@@ -326,8 +342,18 @@ impl Adapter for Emulated {
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         let holder = Semaphore::waiting_for(permits_of(request).count, &self.of_gate.holder);
+        let parts = (self.client.clone(), self.semaphore.clone(), Arc::clone(&self.state));
+        let span = permits_of(request).span;
+        let prefetch = move || {
+            let (client, semaphore, state) = parts.clone();
+            async move {
+                let preview = Preview::read(&client, &semaphore, span).await;
+                state.locked().preview = preview;
+            }
+            .boxed()
+        };
         Ok(Box::new(GateWaiter {
-            turn: self.place.turn(&self.client, self.semaphore.queue()),
+            turn: self.place.turn(&self.client, self.semaphore.queue()).with_prefetch(Arc::new(prefetch)),
             of_gate: self.of_gate.clone().holder(holder),
             client: self.client.clone(),
             semaphore: self.semaphore.clone(),

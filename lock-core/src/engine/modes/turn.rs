@@ -6,9 +6,11 @@ use std::sync::{Arc, Mutex, Weak};
 use futures_util::future::BoxFuture;
 
 use super::REFRESH;
-use crate::engine::acquire::{Role, Waiting};
+use crate::engine::acquire::{Prefetch, Role, Waiting};
 use crate::types::sync::MutexExt;
-use crate::{AcquireError, BackendError, Effect, ErrorKind, Lease, LeaseClient, LeaseName, Settings, Wait};
+use crate::{
+    AcquireError, BackendError, BootTime, Effect, ErrorKind, Lease, LeaseClient, LeaseName, Settings, Wait,
+};
 
 /// What an acquisition's waiters tell its attempts. It ends with the last waiter, which releases the gate.
 #[derive(Default)]
@@ -41,11 +43,16 @@ impl Place {
         failure.map_or_else(|| Ok(holds(&shared)), Err)
     }
 
+    /// When the attempt that won the gate was sent.
+    pub(super) fn first_since(&self) -> Option<BootTime> {
+        self.shared()?.locked().gate.as_ref().map(|gate| gate.cell.since)
+    }
+
     /// A new waiter's part. It keeps the gate of the waiter that it replaces.
     pub(super) fn turn(&self, client: &LeaseClient, gate: LeaseName) -> Turn {
         let shared = self.shared().unwrap_or_default();
         *self.0.locked() = Arc::downgrade(&shared);
-        Turn { client: client.clone(), gate, shared, taking: None }
+        Turn { client: client.clone(), gate, shared, taking: None, prefetch: None }
     }
 }
 
@@ -62,9 +69,14 @@ pub(super) struct Turn {
     shared: Arc<Mutex<Shared>>,
     /// Outlasts a wait, so that the waiter keeps its place in the gate's queue.
     taking: Option<BoxFuture<'static, Result<Lease, AcquireError>>>,
+    prefetch: Option<Arc<Prefetch>>,
 }
 
 impl Turn {
+    pub(super) fn with_prefetch(self, prefetch: Arc<Prefetch>) -> Self {
+        Turn { prefetch: Some(prefetch), ..self }
+    }
+
     pub(super) fn is_first(&self) -> bool {
         holds(&self.shared)
     }
@@ -74,10 +86,11 @@ impl Turn {
         let lost = self.shared.locked().gate.take();
         drop(lost);
         let taking = self.taking.get_or_insert_with(|| {
-            let (client, gate) = (self.client.clone(), self.gate.clone());
+            let (client, gate, prefetch) = (self.client.clone(), self.gate.clone(), self.prefetch.clone());
             let settings = Settings { outage_limit: None, ..settings() };
             Box::pin(async move {
                 let mut waiting = Waiting::new(&client, &settings, Some(Wait::Forever));
+                waiting.prefetch = prefetch.as_deref();
                 waiting.lease(&gate, &settings, Role::Internal).await
             })
         });

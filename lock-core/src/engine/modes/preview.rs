@@ -1,0 +1,35 @@
+//! What the next holder of a semaphore's gate reads while it takes the gate.
+//!
+//! Waiters pass the gate one at a time, so each round trip under it lowers the rate of the whole semaphore. These reads only
+//! choose a permit: the limit is read again after the grant.
+
+use futures_util::future::try_join;
+
+use crate::kit::watch::inspect_many;
+use crate::{BackendError, BootTime, Effect, Inspection, LeaseClient, Semaphore};
+
+pub(super) struct Preview {
+    pub(super) asked_at: BootTime,
+    pub(super) limit: Option<Vec<u8>>,
+    pub(super) permits: Vec<Inspection>,
+}
+
+impl Preview {
+    /// None after a failure, which the attempt's own reads will report.
+    pub(super) async fn read(client: &LeaseClient, semaphore: &Semaphore, span: u32) -> Option<Self> {
+        let (asked_at, permits) = (client.now(), semaphore.permits(span));
+        let reads = try_join(stored_limit(client, semaphore), inspect_many(&**client.backend(), &permits));
+        // why: these are reads.
+        let (limit, permits) = client.bounded("inspect", Effect::None, reads).await.ok()?;
+        Some(Preview { asked_at, limit, permits })
+    }
+}
+
+pub(super) async fn stored_limit(
+    client: &LeaseClient,
+    semaphore: &Semaphore,
+) -> Result<Option<Vec<u8>>, BackendError> {
+    let Some(values) = client.backend().facets().fenced else { return Ok(None) };
+    let found = values.get(&semaphore.limit(), Semaphore::LIMIT_KEY).await?;
+    Ok(found.map(|found| found.value))
+}
