@@ -72,7 +72,7 @@ impl Sizes {
     pub fn of(profile: &Profile) -> Self {
         let full = Sizes::full();
         // Every read and write of a record is an HTTP request. A set of permits is renewed as a whole, with two for each
-        // permit. Each reader that leaves reads the slots of all others, and each waiter reads after every hand-over.
+        // permit. The last reader to leave reads the slots of all others, and each waiter reads after every hand-over.
         let over_http = Sizes {
             leases: 1_000,
             readers: 50,

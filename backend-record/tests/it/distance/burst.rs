@@ -31,9 +31,10 @@ async fn requests_per_task(
 
 #[tokio::test(start_paused = true)]
 async fn requests_grow_linearly_with_readers() {
-    for batch in [1, 128] {
+    for (batch, tasks) in [(1, 40), (128, 100)] {
         let each = async |tasks| requests_per_task(batch, tasks, Lock::shared, |writer| writer).await;
-        let (few, many) = (each(100).await, each(1_000).await);
+        let (few, many) = (each(tasks).await, each(tasks * 10).await);
+        println!("{batch}: {few} and {many} requests a task");
         assert!(many <= few * 1.5, "{batch}: {few} and {many}");
     }
 }

@@ -19,6 +19,8 @@ use crate::{
 
 /// How long a client that dies while it closes a group keeps new readers waiting.
 const CLOSING_TTL: Duration = Duration::from_secs(2);
+/// A search for a taken slot reads so many first, and then so many times more in each step.
+const SEARCH_STEP: usize = 4;
 
 #[derive(Debug)]
 pub(crate) struct Roster {
@@ -33,6 +35,7 @@ pub(crate) struct Roster {
 struct Census {
     group: Option<Group>,
     has_registrations: bool,
+    /// Some of the taken slots. Empty only if all are free.
     taken: Vec<u32>,
 }
 
@@ -112,9 +115,13 @@ impl Roster {
         let members = self.members(is_apart);
         let (keys, (group, mut taken)) =
             try_join(self.values()?.list(&members, ""), self.inspect(&[0])).await?;
-        if !keys.is_empty() {
-            let slots: Vec<u32> = keys.iter().filter_map(|key| key.parse().ok()).collect();
-            taken.extend(self.inspect(&slots).await?.1);
+        // Readers prefer low slots. If each one that leaves read them all, a burst would take quadratic time.
+        let mut slots: Vec<u32> = keys.iter().filter_map(|key| key.parse().ok()).collect();
+        slots.sort_unstable();
+        let (mut unread, mut step) = (&slots[..], SEARCH_STEP);
+        while taken.is_empty() && !unread.is_empty() {
+            let (next, rest) = unread.split_at(step.min(unread.len()));
+            (taken, unread, step) = (self.inspect(next).await?.1, rest, step * SEARCH_STEP);
         }
         Ok(Census { group, has_registrations: !keys.is_empty(), taken })
     }
