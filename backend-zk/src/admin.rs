@@ -29,7 +29,7 @@ impl LeaseAdmin for ZkBackend {
         if leasehold_core::mutant!(ZkFloorNotWritten) {
             return Ok(());
         }
-        let give_up = self.store.link.give_up(Duration::MAX);
+        let call = self.store.link.begin(OP);
         let clock_us = self.store.link.context.clock().unix_micros().min(Token::NATIVE_MAX - HEADROOM);
         let lift = |meta: Meta, zxid| {
             if name.is_none() && moves_seal(meta.epoch, meta.is_sealed(), token) {
@@ -38,19 +38,19 @@ impl LeaseAdmin for ZkBackend {
             }
             meta.raised(zxid, token)
         };
-        self.store.lift(OP, give_up, lift).await.map(drop)
+        self.store.lift(call, lift).await.map(drop)
     }
 
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "raise_epoch";
-        let give_up = self.store.link.give_up(Duration::MAX);
+        let call = self.store.link.begin(OP);
         // One backup that is restored twice has the same epoch, base and zxids both times. Only the clock differs.
         let clock_us = self.store.link.context.clock().unix_micros().min(Token::NATIVE_MAX - HEADROOM);
         let lift = |meta: Meta, _| {
             (meta.epoch < Token::EPOCH_MAX)
                 .then_some(Meta { epoch: meta.epoch + 1, base: meta.base.max(clock_us) })
         };
-        Ok(self.store.lift(OP, give_up, lift).await?.epoch)
+        Ok(self.store.lift(call, lift).await?.epoch)
     }
 
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
@@ -59,16 +59,16 @@ impl LeaseAdmin for ZkBackend {
 
     async fn prepare(&self) -> Result<(), BackendError> {
         const OP: &str = "prepare";
-        let give_up = self.store.link.give_up(Duration::MAX);
-        self.store.prepare(OP, give_up).await
+        let call = self.store.link.begin(OP);
+        self.store.prepare(call).await
     }
 
     async fn probe(&self) -> Result<(), BackendError> {
         const OP: &str = "probe";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        let session = store.pool.control(&store.link, OP, give_up).await?;
-        session.beat(&store.link, &store.keys, OP, give_up).await.map(drop).or_error(OP)
+        let call = store.link.begin(OP);
+        let session = store.pool.control(&store.link, call).await?;
+        session.beat(&store.link, &store.keys, call).await.map(drop).or_error(OP)
     }
 }
 
@@ -77,11 +77,10 @@ impl Store {
         const OP: &str = "list";
         self.link.refuse_closed(OP)?;
         let limit = page.limit.min(Page::LIMIT_MAX);
-        let give_up = self.link.give_up(Duration::MAX);
-        let session = self.pool.control(&self.link, OP, give_up).await?;
+        let call = self.link.begin(OP);
+        let session = self.pool.control(&self.link, call).await?;
         let client = session.client().or_error(OP)?;
-        let dirs =
-            self.link.children(OP, &client, &self.keys.leases(), Read::Synced, give_up).await.or_error(OP)?;
+        let dirs = self.link.children(&client, &self.keys.leases(), Read::Synced, call).await.or_error(OP)?;
         let is_wanted = |name: &LeaseName| {
             name.as_str().starts_with(prefix) && page.after.as_ref().is_none_or(|after| name > after)
         };
@@ -97,16 +96,16 @@ impl Store {
                 break;
             }
             // The longest list takes as long as it takes; each look of it is bounded.
-            let give_up = self.link.give_up(Duration::MAX);
-            let line = self.line(&session, OP, &name, Read::Local, give_up).await.or_error(OP)?;
+            let call = self.link.begin(OP);
+            let line = self.line(&session, &name, Read::Local, call).await.or_error(OP)?;
             if line.is_free() {
                 // A directory that nobody is in, until the servers delete it.
                 continue;
             }
-            match self.occupant(&session, OP, &name, &line, give_up).await {
+            match self.occupant(&session, &name, &line, call).await {
                 Ok(Occupant::Nobody) => {}
                 Ok(occupant) => {
-                    listed.push(self.inspection(&session, OP, &name, (&line, &occupant), give_up).await?)
+                    listed.push(self.inspection(&session, &name, (&line, &occupant), call).await?)
                 }
                 // Names are told that are taken, also by what nobody can read.
                 Err(Failure::Error(error)) if error.kind() == leasehold_core::ErrorKind::Corrupt => {

@@ -135,7 +135,7 @@ impl LeaseBackend for ZkBackend {
         if store.link.is_closed() {
             return;
         }
-        let give_up = store.link.give_up(Duration::MAX);
+        let give_up = store.link.now() + store.link.config.op_timeout;
         store.link.close();
         store.closing.send_replace(true);
         store.table.ring();

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::{Contended, WithoutSecret};
 use leasehold_core::{BackendError, BootTime, Contention, HolderView, LeaseName, LostCause, Profile, Token};
 use parking_lot::Mutex;
@@ -112,27 +113,25 @@ impl Store {
     pub(crate) async fn line(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         read: Read,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Line, Failure> {
         let (client, dir) = (session.client()?, self.keys.dir(name));
-        self.link.children(op, &client, &dir, read, give_up).await.map(Line::new)
+        self.link.children(&client, &dir, read, call).await.map(Line::new)
     }
 
     /// Reads a place; none when it is gone.
     pub(crate) async fn read(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         place: Place,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Found>, Failure> {
         let (client, path) = (session.client()?, self.path(name, place));
-        let read = self.link.data(op, &client, &path, Read::Local, give_up).await?;
-        read.map(|(text, stat)| Found::parse(op, place, &text, &stat)).transpose()
+        let read = self.link.data(&client, &path, Read::Local, call).await?;
+        read.map(|(text, stat)| Found::parse(call.op(), place, &text, &stat)).transpose()
     }
 
     /// Fails if the directory has a node that leasehold did not write.
@@ -148,32 +147,25 @@ impl Store {
     pub(crate) async fn occupant(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         line: &Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Occupant, Failure> {
-        self.refuse_foreign(op, line)?;
+        self.refuse_foreign(call.op(), line)?;
         if line.is_kept {
-            return self.kept(session, op, name, give_up).await;
+            return self.kept(session, name, call).await;
         }
         let Some(first) = line.places.first() else { return Ok(Occupant::Nobody) };
-        let found = self.read(session, op, name, *first, give_up).await?;
+        let found = self.read(session, name, *first, call).await?;
         Ok(found.map_or(Occupant::Nobody, Occupant::Holder))
     }
 
     /// How long a name is kept.
-    async fn kept(
-        &self,
-        session: &Session,
-        op: &'static str,
-        name: &LeaseName,
-        give_up: BootTime,
-    ) -> Result<Occupant, Failure> {
+    async fn kept(&self, session: &Session, name: &LeaseName, call: Call<'_>) -> Result<Occupant, Failure> {
         let client = session.client()?;
         let path = format!("{}/{KEPT}", self.keys.dir(name));
-        let read = self.link.data(op, &client, &path, Read::Local, give_up).await?;
-        read.map_or(Ok(Occupant::Nobody), |(text, stat)| self.parse_kept(op, &text, &stat))
+        let read = self.link.data(&client, &path, Read::Local, call).await?;
+        read.map_or(Ok(Occupant::Nobody), |(text, stat)| self.parse_kept(call.op(), &text, &stat))
     }
 
     pub(crate) fn parse_kept(&self, op: &'static str, text: &[u8], stat: &Stat) -> Result<Occupant, Failure> {
@@ -191,26 +183,25 @@ impl Store {
     /// Why a place is gone. That it is gone is known: a look that fails changes the words alone.
     pub(crate) async fn cause(
         &self,
-        op: &'static str,
         name: &LeaseName,
         (tag, token): (Tag, Option<Token>),
         otherwise: LostCause,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> LostCause {
         let looking = async {
-            let session = self.pool.control(&self.link, op, give_up).await?;
+            let session = self.pool.control(&self.link, call).await?;
             let client = session.client()?;
             let path = format!("{}/{NOTE}", self.keys.dir(name));
-            let read = self.link.data(op, &client, &path, Read::Local, give_up).await;
+            let read = self.link.data(&client, &path, Read::Local, call).await;
             let note = read.ok().flatten().and_then(|(text, _)| Note::from_text(SCHEME, &text));
             if let Some(note) = note.filter(|note| token.is_none_or(|token| token == note.token)) {
                 return Ok::<_, Failure>(note.cause());
             }
-            let line = self.line(&session, op, name, Read::Synced, give_up).await?;
+            let line = self.line(&session, name, Read::Synced, call).await?;
             let Some(holder) = line.holder().filter(|holder| holder.tag != tag) else {
                 return Ok(otherwise.clone());
             };
-            let found = self.read(&session, op, name, holder, give_up).await?;
+            let found = self.read(&session, name, holder, call).await?;
             Ok(found.map_or(otherwise.clone(), |found| LostCause::taken(&found.view())))
         };
         looking.await.unwrap_or(otherwise)

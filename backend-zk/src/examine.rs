@@ -1,7 +1,5 @@
 //! Diagnostics for an ensemble: the number of servers and their session timeout bounds.
 
-use std::time::Duration;
-
 use leasehold_core::{BackendError, Diagnosis, ErrorKind, Examine, Finding, Settings, Severity, async_trait};
 
 use crate::backend::ZkBackend;
@@ -41,10 +39,10 @@ const CONFIG: &str = "/zookeeper/config";
 impl Examine for ZkBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         let (link, pool) = (&self.store.link, &self.store.pool);
-        let give_up = link.give_up(Duration::MAX);
-        let session = pool.control(link, OP, give_up).await?;
+        let call = link.begin(OP);
+        let session = pool.control(link, call).await?;
         let client = session.client().or_error(OP)?;
-        let mut found = match link.data(OP, &client, CONFIG, Read::Local, give_up).await.or_error(OP) {
+        let mut found = match link.data(&client, CONFIG, Read::Local, call).await.or_error(OP) {
             Ok(Some((data, _))) => servers(&String::from_utf8_lossy(&data)),
             Err(error) if error.kind() != ErrorKind::PermissionDenied => return Err(error),
             // Nobody knows: it was deleted, or this login may not read it.

@@ -11,11 +11,10 @@
 
 mod multi;
 
-use std::time::Duration;
-
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::fence::Change;
 use leasehold_backend_common::fenced_store;
-use leasehold_core::{BackendError, BootTime, Fenced, FencedValue, LeaseName, OwnerId, Stale, Token};
+use leasehold_core::{BackendError, Fenced, FencedValue, LeaseName, OwnerId, Stale, Token};
 use zookeeper_client::{Client, CreateMode, MultiWriteError, MultiWriter};
 
 pub use multi::{FenceError, fenced_multi};
@@ -73,9 +72,9 @@ impl ZkBackend {
     async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         const OP: &str = "get";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        let client = store.reader(OP, give_up).await?;
-        let Some(text) = store.value(OP, &client, name, key, give_up).await? else { return Ok(None) };
+        let call = store.link.begin(OP);
+        let client = store.reader(call).await?;
+        let Some(text) = store.value(&client, name, key, call).await? else { return Ok(None) };
         let parts = text.split_at_checked(20);
         let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
         let (token, value) = parts.ok_or_else(|| corrupt(OP, "fenced value").with_name(name))?;
@@ -85,10 +84,10 @@ impl ZkBackend {
     async fn list_fenced(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
         const OP: &str = "list";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        let client = store.reader(OP, give_up).await?;
-        let Some(mark) = store.mark(OP, &client, name, give_up).await? else { return Ok(Vec::new()) };
-        let children = store.link.children(OP, &client, &mark.path, Read::Local, give_up).await;
+        let call = store.link.begin(OP);
+        let client = store.reader(call).await?;
+        let Some(mark) = store.mark(&client, name, call).await? else { return Ok(Vec::new()) };
+        let children = store.link.children(&client, &mark.path, Read::Local, call).await;
         let children = children.map_err(|failure| failure.into_error(OP).with_name(name))?;
         let mut keys: Vec<String> = children.iter().filter_map(|child| unsegment(child)).collect();
         keys.retain(|key| key.starts_with(prefix));
@@ -101,11 +100,11 @@ impl ZkBackend {
         let store = &self.store;
         loop {
             let advanced = store.fenced(OP, name, token, || Then::Nothing).await?;
-            let give_up = store.link.give_up(Duration::MAX);
-            let client = store.reader(OP, give_up).await?;
-            let Some(mark) = store.mark(OP, &client, name, give_up).await? else { return Ok(advanced) };
+            let call = store.link.begin(OP);
+            let client = store.reader(call).await?;
+            let Some(mark) = store.mark(&client, name, call).await? else { return Ok(advanced) };
             let mut values =
-                store.link.children(OP, &client, &mark.path, Read::Local, give_up).await.or_error(OP)?;
+                store.link.children(&client, &mark.path, Read::Local, call).await.or_error(OP)?;
             if advanced != Fenced::Accepted || values.is_empty() {
                 return Ok(advanced);
             }
@@ -119,25 +118,25 @@ impl ZkBackend {
 }
 
 impl Store {
-    async fn reader(&self, op: &'static str, give_up: BootTime) -> Result<Client, BackendError> {
-        let session = self.pool.control(&self.link, op, give_up).await?;
-        session.client().or_error(op)
+    async fn reader(&self, call: Call<'_>) -> Result<Client, BackendError> {
+        let session = self.pool.control(&self.link, call).await?;
+        session.client().or_error(call.op())
     }
 
     /// The mark of a name, not older than this call.
     async fn mark(
         &self,
-        op: &'static str,
         client: &Client,
         name: &LeaseName,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Mark>, BackendError> {
+        let op = call.op();
         let fence = self.keys.fence(name);
         let named = |failure: Failure| failure.into_error(op).with_name(name);
-        let read = self.link.data(op, client, &fence, Read::Synced, give_up).await;
+        let read = self.link.data(client, &fence, Read::Synced, call).await;
         let Some((id, _)) = read.map_err(named)? else { return Ok(None) };
         let path = mark_path(op, name, &fence, id)?;
-        let read = self.link.data(op, client, &path, Read::Local, give_up).await;
+        let read = self.link.data(client, &path, Read::Local, call).await;
         let Some((text, stat)) = read.map_err(named)? else { return Ok(None) };
         let highest = undigits(&text).ok_or_else(|| corrupt(op, "fencing mark").with_name(name))?;
         Ok(Some(Mark { path, highest, version: stat.version }))
@@ -146,12 +145,12 @@ impl Store {
     /// A stored value, not older than this call. It takes one round trip if the name's mark is that of the last read.
     async fn value(
         &self,
-        op: &'static str,
         client: &Client,
         name: &LeaseName,
         key: &str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Vec<u8>>, BackendError> {
+        let op = call.op();
         let fence = self.keys.fence(name);
         let is_of_name = |path: &String| path.rsplit_once('/').is_some_and(|(parent, _)| parent == fence);
         let mut guess = Some(self.last_mark.lock().clone()).filter(is_of_name);
@@ -159,7 +158,7 @@ impl Store {
             let below = guess.iter().flat_map(|mark| [mark.clone(), format!("{mark}/{}", segment(key))]);
             let gets: Vec<Get> = [fence.clone()].into_iter().chain(below).map(Get::Data).collect();
             let age = if tried == 0 { Read::Synced } else { Read::Local };
-            let got = self.link.many(op, client, &gets, age, give_up).await.or_error(op);
+            let got = self.link.many(client, &gets, age, call).await.or_error(op);
             let mut texts =
                 got.map_err(|e| e.with_name(name))?.into_iter().map(|got| got.data.map(|(text, _)| text));
             let Some(id) = texts.next().flatten() else { return Ok(None) };
@@ -183,20 +182,20 @@ impl Store {
         token: Token,
         then: impl Fn() -> Then<'a> + Send + Sync,
     ) -> Result<Fenced, BackendError> {
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(op);
         // Whether the value is there already; learned from a transaction that failed by it.
         let mut is_there = false;
         for _ in 0..TRIES_MAX {
-            let client = self.reader(op, give_up).await?;
-            let Some(mark) = self.mark(op, &client, name, give_up).await? else {
-                match self.make_mark(op, &client, name, token, give_up).await {
+            let client = self.reader(call).await?;
+            let Some(mark) = self.mark(&client, name, call).await? else {
+                match self.make_mark(&client, name, token, call).await {
                     Ok(()) => {}
                     Err(Failure::NodeExists) => {
                         // Succeeds only if the node is left from a deleted mark: a mark is its child.
                         let deleting = async { client.delete(&self.keys.fence(name), None).await };
-                        let _ = self.link.call(op, Does::Write, give_up, deleting).await;
+                        let _ = self.link.send(call, Does::Write, deleting).await;
                     }
-                    Err(Failure::NoNode) => self.prepare(op, give_up).await?,
+                    Err(Failure::NoNode) => self.prepare(call).await?,
                     Err(failure) => return Err(failure.into_error(op).with_name(name)),
                 }
                 continue;
@@ -204,7 +203,7 @@ impl Store {
             if mark.highest > token {
                 return Ok(Fenced::Stale(Stale { presented: token, highest: mark.highest }));
             }
-            match self.write(op, &client, &mark, token, &then(), is_there, give_up).await {
+            match self.write(&client, &mark, token, &then(), is_there, call).await {
                 Ok(()) => return Ok(Fenced::Accepted),
                 Err(Failure::NodeExists) => is_there = true,
                 Err(Failure::NoNode) => is_there = false,
@@ -218,13 +217,12 @@ impl Store {
     /// Deletes a name's mark and values if the mark is `token`. More values than fit into one transaction are left alone.
     pub(crate) async fn forget_fenced(&self, name: &LeaseName, token: Token) -> Result<bool, BackendError> {
         const OP: &str = "forget_fenced";
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         for _ in 0..TRIES_MAX {
-            let client = self.reader(OP, give_up).await?;
-            let mark = self.mark(OP, &client, name, give_up).await?;
+            let client = self.reader(call).await?;
+            let mark = self.mark(&client, name, call).await?;
             let Some(mark) = mark.filter(|mark| mark.highest == token) else { return Ok(false) };
-            let values =
-                self.link.children(OP, &client, &mark.path, Read::Local, give_up).await.or_error(OP)?;
+            let values = self.link.children(&client, &mark.path, Read::Local, call).await.or_error(OP)?;
             if values.len() > PURGED_AT_ONCE {
                 return Ok(false);
             }
@@ -237,7 +235,7 @@ impl Store {
                 writer.add_delete(&self.keys.fence(name), None)?;
                 writer.commit().await
             };
-            match self.commit(OP, give_up, writing).await {
+            match self.commit(call, writing).await {
                 Ok(()) => return Ok(true),
                 Err(Failure::NoNode | Failure::BadVersion | Failure::NotEmpty) => {}
                 Err(failure) => return Err(failure.into_error(OP)),
@@ -249,11 +247,10 @@ impl Store {
     /// The first mark of a name, under a name that no mark ever had.
     async fn make_mark(
         &self,
-        op: &'static str,
         client: &Client,
         name: &LeaseName,
         token: Token,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), Failure> {
         let id = OwnerId::random().to_hex();
         let fence = self.keys.fence(name);
@@ -265,19 +262,18 @@ impl Store {
             writer.add_create(&path, digits(token.get()).as_bytes(), &persistent)?;
             writer.commit().await
         };
-        self.commit(op, give_up, writing).await
+        self.commit(call, writing).await
     }
 
     #[allow(clippy::too_many_arguments)] // one write, and all that it compares
     async fn write(
         &self,
-        op: &'static str,
         client: &Client,
         mark: &Mark,
         token: Token,
         then: &Then<'_>,
         is_there: bool,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), Failure> {
         let persistent = CreateMode::Persistent.with_acls(self.link.acls());
         let writing = async {
@@ -302,17 +298,16 @@ impl Store {
             }
             writer.commit().await
         };
-        self.commit(op, give_up, writing).await
+        self.commit(call, writing).await
     }
 
     async fn commit<T>(
         &self,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
         writing: impl Future<Output = Result<T, MultiWriteError>>,
     ) -> Result<(), Failure> {
-        let written = self.link.within(op, Does::Write, give_up, writing).await?;
-        written.map(drop).map_err(|error| self.link.told(op, Does::Write, error.into()))
+        let written = self.link.within(call, Does::Write, writing).await?;
+        written.map(drop).map_err(|error| self.link.told(call.op(), Does::Write, error.into()))
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join4;
 use leasehold_backend_common::Contended;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, Profile};
 use parking_lot::Mutex;
 use zookeeper_client::Client;
@@ -44,21 +45,21 @@ impl Store {
         crate::conn::fork::refuse_in_child(OP)?;
         let link = Arc::new(Link::new(config, context.clone()).await?);
         // One after the other, so that the server counts one connection at a time.
-        let shortest = shortest_session(&link, link.now() + link.config.connect_timeout).await?;
-        let give_up = link.now() + link.config.connect_timeout;
+        let shortest = shortest_session(&link, link.begin_connect()).await?;
+        let call = link.begin_connect();
         let sent = link.now();
         // On a slow link the short sessions fail, and report no answer.
         context.restart_timeouts(sent);
         let wanted = Wanted { timeout: SESSION_MAX, silence: None, is_detached: false };
-        let first = link.connect(OP, wanted, give_up).await?;
+        let first = link.connect(wanted, call).await?;
         let longest = first.session_timeout();
-        let give_up = link.now() + link.config.connect_timeout;
-        let slack = match is_ensemble(&link, &first, give_up).await? {
+        let call = link.begin_connect();
+        let slack = match is_ensemble(&link, &first, call).await? {
             true => Slack::of_ensemble(link.config.tick, link.config.op_timeout),
             false => Slack::NONE,
         };
-        refuse_old(&link, &first, link.now() + link.config.connect_timeout).await?;
-        crate::conn::acl::inherit(&link, &first, link.now() + link.config.connect_timeout).await?;
+        refuse_old(&link, &first, link.begin_connect()).await?;
+        crate::conn::acl::inherit(&link, &first, link.begin_connect()).await?;
         let profile = bounded(profile, shortest, longest, slack)?;
         let store = Arc::new(Store {
             keys: Keys::new(&link.config.root),
@@ -74,10 +75,10 @@ impl Store {
             closing: tokio::sync::watch::Sender::new(false),
             link,
         });
-        let give_up = store.link.now() + store.link.config.connect_timeout;
-        store.known(OP, give_up).await?;
+        let call = store.link.begin_connect();
+        store.known(call).await?;
         if context.may_create() {
-            store.try_rights(OP, give_up).await?;
+            store.try_rights(call).await?;
         }
         drop(context.io().spawn(sweep(Arc::downgrade(&store), Arc::clone(&store.table), context.clone())));
         drop(context.io().spawn(mend(Arc::downgrade(&store), Arc::clone(&store.link))));
@@ -87,8 +88,9 @@ impl Store {
     }
 
     /// Does what leases, fences and epochs need to do, so that all missing rights are told now.
-    async fn try_rights(&self, op: &'static str, give_up: BootTime) -> Result<(), BackendError> {
-        let session = self.pool.control(&self.link, op, give_up).await?;
+    async fn try_rights(&self, call: Call<'_>) -> Result<(), BackendError> {
+        let op = call.op();
+        let session = self.pool.control(&self.link, call).await?;
         let client = session.client().or_error(op)?;
         let (leases, fences, meta) = (self.keys.leases(), self.keys.fences(), self.keys.meta());
         // Never a name's: those know no dot.
@@ -105,7 +107,7 @@ impl Store {
             let lifted = client.set_data(&meta, b"", Some(NO_VERSION));
             Ok::<_, zookeeper_client::Error>(join4(created, deleted, lifted, marking.commit()).await)
         };
-        let tried = self.link.call(op, Does::Write, give_up, trying).await;
+        let tried = self.link.send(call, Does::Write, trying).await;
         let (created, deleted, lifted, marked) = tried.or_error(op)?;
         let marked = marked.map_err(zookeeper_client::Error::from);
         let mut missing = Vec::new();
@@ -148,15 +150,15 @@ async fn follow_password(store: Weak<Store>, link: Arc<Link>) {
 }
 
 /// The shortest session that the servers give, or [`SESSION_MIN`] where that is not known.
-async fn shortest_session(link: &Link, give_up: BootTime) -> Result<Duration, BackendError> {
-    let given = session_given(link, BELOW_STOCK, give_up).await?;
+async fn shortest_session(link: &Link, call: Call<'_>) -> Result<Duration, BackendError> {
+    let given = session_given(link, BELOW_STOCK, call).await?;
     if given > BELOW_STOCK {
         return Ok(given);
     }
-    let give_up = link.now() + link.config.connect_timeout;
+    let give_up = link.begin_connect().first_deadline();
     for asked in SESSIONS_MIN {
         // Where two tries of that length fail, more of them only keep the servers busy.
-        match session_given(link, asked, give_up.min(link.now() + asked * 2)).await {
+        match session_given(link, asked, link.until(CONNECT, give_up.min(link.now() + asked * 2))).await {
             Ok(given) if given > asked => return Ok(given),
             Ok(_) if asked == SESSION_MIN => break,
             Ok(_) | Err(_) => {}
@@ -166,22 +168,22 @@ async fn shortest_session(link: &Link, give_up: BootTime) -> Result<Duration, Ba
 }
 
 /// How long a session is that the servers give to whom asks for `asked`.
-async fn session_given(link: &Link, asked: Duration, give_up: BootTime) -> Result<Duration, BackendError> {
+async fn session_given(link: &Link, asked: Duration, call: Call<'_>) -> Result<Duration, BackendError> {
     let wanted = Wanted { timeout: asked, silence: None, is_detached: false };
-    let client = link.connect(CONNECT, wanted, give_up).await?;
+    let client = link.connect(wanted, call).await?;
     let given = client.session_timeout();
     link.hang_up(client, link.now() + link.config.connect_timeout / 4).await;
     Ok(given)
 }
 
 /// Refuses a server older than 3.6. Clients are not told the version, so this tries a multi-read, which every acquire needs.
-async fn refuse_old(link: &Link, client: &Client, give_up: BootTime) -> Result<(), BackendError> {
+async fn refuse_old(link: &Link, client: &Client, call: Call<'_>) -> Result<(), BackendError> {
     let reading = async {
         let mut reader = client.new_multi_reader();
         reader.add_get_data("/")?;
         reader.commit().await
     };
-    match link.call(CONNECT, Does::Read, give_up, reading).await {
+    match link.send(call, Does::Read, reading).await {
         Err(Failure::Error(error)) if error.kind() == ErrorKind::ConfigInvalid => Err(error),
         // Other failures say nothing about the version. The calls that follow report them.
         _ => Ok(()),
@@ -189,11 +191,11 @@ async fn refuse_old(link: &Link, client: &Client, give_up: BootTime) -> Result<(
 }
 
 /// Whether there is more than one server, so that a session's time is counted elsewhere than we connect to.
-async fn is_ensemble(link: &Link, client: &Client, give_up: BootTime) -> Result<bool, BackendError> {
-    const OP: &str = CONNECT;
+async fn is_ensemble(link: &Link, client: &Client, call: Call<'_>) -> Result<bool, BackendError> {
+    let give_up = call.first_deadline();
     loop {
         let reading = async { client.get_config().await };
-        match link.call(OP, Does::Read, give_up, reading).await {
+        match link.send(call, Does::Read, reading).await {
             // A server that is alone names no members.
             Ok((text, _)) => {
                 return Ok(String::from_utf8_lossy(&text).lines().any(|line| line.starts_with("server.")));
@@ -204,7 +206,7 @@ async fn is_ensemble(link: &Link, client: &Client, give_up: BootTime) -> Result<
             }
             // Not shown to us: the careful answer.
             Err(Failure::NoNode | Failure::Error(_)) if link.now() < give_up => return Ok(true),
-            Err(failure) => return Err(failure.into_error(OP)),
+            Err(failure) => return Err(failure.into_error(call.op())),
         }
     }
 }

@@ -3,8 +3,6 @@
 //! Sealed, its base is the largest number there is: no zxid makes a token of it, and every grant looks at the base after
 //! its node was made.
 
-use std::time::Duration;
-
 use futures_util::{TryFutureExt, stream};
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{BackendError, LeaseName, async_trait};
@@ -17,9 +15,9 @@ use crate::error::OrError;
 impl Movable for ZkBackend {
     async fn epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "epoch";
-        let give_up = self.store.link.give_up(Duration::MAX);
+        let call = self.store.link.begin(OP);
         // Read anew: what is known may be old.
-        Ok(self.store.lift(OP, give_up, |meta, _| Some(meta)).await?.epoch)
+        Ok(self.store.lift(call, |meta, _| Some(meta)).await?.epoch)
     }
 
     fn fenced_names(&self) -> NameStream<'_> {
@@ -34,9 +32,9 @@ impl ZkBackend {
     async fn marks(&self) -> Result<Vec<String>, BackendError> {
         const OP: &str = "fenced_names";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        let session = store.pool.control(&store.link, OP, give_up).await?;
+        let call = store.link.begin(OP);
+        let session = store.pool.control(&store.link, call).await?;
         let client = session.client().or_error(OP)?;
-        store.link.children(OP, &client, &store.keys.fences(), Read::Synced, give_up).await.or_error(OP)
+        store.link.children(&client, &store.keys.fences(), Read::Synced, call).await.or_error(OP)
     }
 }

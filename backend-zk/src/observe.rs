@@ -1,7 +1,5 @@
 //! Inspects many names at once: a sync, one multi-read of their directories, and one of their first nodes.
 
-use std::time::Duration;
-
 use futures_util::future::try_join_all;
 use leasehold_core::{BackendError, Inspection, LeaseName, Observe, Watcher, async_trait};
 
@@ -34,8 +32,8 @@ impl Store {
         names: &[LeaseName],
     ) -> Result<Vec<(Inspection, Line)>, BackendError> {
         self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(Duration::MAX);
-        let session = self.pool.control(&self.link, OP, give_up).await?;
+        let call = self.link.begin(OP);
+        let session = self.pool.control(&self.link, call).await?;
         let client = session.client().or_error(OP)?;
         let mut read: Vec<Option<(Line, Occupant)>> = vec![None; names.len()];
         for tried in 0..TRIES_MAX {
@@ -43,7 +41,7 @@ impl Store {
             let dirs: Vec<Get> = open.iter().map(|(name, _)| Get::Children(self.keys.dir(name))).collect();
             // A session never reads an older state than it has seen.
             let age = if tried == 0 { Read::Synced } else { Read::Local };
-            let dirs = self.link.many(OP, &client, &dirs, age, give_up).await.or_error(OP)?;
+            let dirs = self.link.many(&client, &dirs, age, call).await.or_error(OP)?;
             let (mut taken, mut firsts) = (Vec::new(), Vec::new());
             for ((name, slot), dir) in open.into_iter().zip(dirs) {
                 let line = Line::new(dir.children);
@@ -56,7 +54,7 @@ impl Store {
                 firsts.push(Get::Data(format!("{}/{first}", self.keys.dir(name))));
                 taken.push((name, slot, line));
             }
-            let firsts = self.link.many(OP, &client, &firsts, Read::Local, give_up).await.or_error(OP)?;
+            let firsts = self.link.many(&client, &firsts, Read::Local, call).await.or_error(OP)?;
             for ((name, slot, line), first) in taken.into_iter().zip(firsts) {
                 // A name whose first node left between the two reads is read again.
                 let Some((text, stat)) = first.data else { continue };
@@ -71,7 +69,7 @@ impl Store {
                 for (name, (line, occupant)) in names.iter().zip(read.into_iter().flatten()) {
                     let session = &session;
                     inspecting.push(async move {
-                        let seen = self.inspection(session, OP, name, (&line, &occupant), give_up).await;
+                        let seen = self.inspection(session, name, (&line, &occupant), call).await;
                         seen.map(|seen| (seen, line))
                     });
                 }

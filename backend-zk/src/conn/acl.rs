@@ -1,6 +1,7 @@
 //! The ACL of the nodes that leasehold creates: ZooKeeper itself inherits none.
 
-use leasehold_core::{BackendError, BootTime, ErrorKind};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ErrorKind};
 use zookeeper_client::{Acl, AuthId, Client, Permission};
 
 use crate::conn::link::{CONNECT, Link};
@@ -30,9 +31,9 @@ fn is_enough(entry: &Acl) -> bool {
 }
 
 /// Reads the root's ACL, for all nodes that this backend creates.
-pub(crate) async fn inherit(link: &Link, client: &Client, give_up: BootTime) -> Result<(), BackendError> {
+pub(crate) async fn inherit(link: &Link, client: &Client, call: Call<'_>) -> Result<(), BackendError> {
     let reading = async { client.get_acl(&link.config.root).await };
-    match link.call(CONNECT, Does::Read, give_up, reading).await {
+    match link.send(call, Does::Read, reading).await {
         Ok((root, _)) => {
             if let Some(acl) = inherited(&root, link.config.user.is_some()) {
                 link.acl.get_or_init(|| acl);

@@ -117,9 +117,24 @@ impl Link {
         self.context.now()
     }
 
-    /// The end of a call that begins now and may take no longer than `limit`.
-    pub(crate) fn give_up(&self, limit: Duration) -> BootTime {
-        self.now() + self.config.op_timeout.min(limit)
+    /// A call that begins now.
+    pub(crate) fn begin(&self, op: &'static str) -> Call<'_> {
+        Call::new(&self.pace).named(op)
+    }
+
+    /// As [`Link::begin`], with at most `limit` on a fast link.
+    pub(crate) fn begin_within(&self, op: &'static str, limit: Duration) -> Call<'_> {
+        self.until(op, self.now() + self.config.op_timeout.min(limit))
+    }
+
+    /// One step of connecting.
+    pub(crate) fn begin_connect(&self) -> Call<'_> {
+        self.until(CONNECT, self.now() + self.config.connect_timeout)
+    }
+
+    /// A call with this deadline on a fast link.
+    pub(crate) fn until(&self, op: &'static str, deadline: BootTime) -> Call<'_> {
+        Call::until(&self.pace, deadline).named(op)
     }
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
@@ -150,20 +165,19 @@ impl Link {
         }
     }
 
-    /// One call, until it answers or its time is over. Dropping it leaves at most this request under way.
-    pub(crate) async fn call<T>(
+    /// One request, until it answers or its time is over. Dropping it leaves at most this request under way.
+    pub(crate) async fn send<T>(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
-        call: impl Future<Output = Result<T, zookeeper_client::Error>>,
+        request: impl Future<Output = Result<T, zookeeper_client::Error>>,
     ) -> Result<T, Failure> {
         use zookeeper_client::Error::{BadVersion, NoAuth, NoNode, NodeExists, NotEmpty};
         let is_answer = |answer: &Result<T, _>| {
             matches!(answer, Ok(_) | Err(BadVersion | NoAuth | NoNode | NodeExists | NotEmpty))
         };
-        let answer = self.request(op, does, give_up, call, is_answer).await?;
-        answer.map_err(|error| self.told(op, does, error))
+        let answer = self.request(call, does, request, is_answer).await?;
+        answer.map_err(|error| self.told(call.op(), does, error))
     }
 
     /// What an error of the client means. Its words may be the server's, which may repeat the login (I12).
@@ -180,33 +194,29 @@ impl Link {
         }
     }
 
-    /// As [`Link::call`], with the client's own error.
+    /// As [`Link::send`], with the client's own error.
     pub(crate) async fn within<T>(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
-        call: impl Future<Output = T>,
+        request: impl Future<Output = T>,
     ) -> Result<T, Failure> {
-        self.request(op, does, give_up, call, |_| false).await
+        self.request(call, does, request, |_| false).await
     }
 
     async fn request<T>(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
-        call: impl Future<Output = T>,
+        request: impl Future<Output = T>,
         is_answer: impl FnOnce(&T) -> bool,
     ) -> Result<T, Failure> {
+        let op = call.op();
         self.refuse_closed(op)?;
         self.calls.fetch_add(1, Ordering::Relaxed);
         // The client reads some answers without a look at their length.
-        let call = pin!(AssertUnwindSafe(call).catch_unwind());
-        match Call::until(&self.pace, give_up)
-            .request(call, |output| output.as_ref().is_ok_and(is_answer))
-            .await
-        {
+        let request = pin!(AssertUnwindSafe(request).catch_unwind());
+        match call.request(request, |output| output.as_ref().is_ok_and(is_answer)).await {
             Ok(Ok(answer)) => Ok(answer),
             Ok(Err(_panic)) => Err(unreadable(op, does).into()),
             Err(expired) => {
@@ -232,18 +242,15 @@ impl Link {
     ///
     /// # Errors
     /// Why there is none. A session that was made and not returned ends by itself: as to its caller, nothing was done.
-    pub(crate) async fn connect(
-        &self,
-        op: &'static str,
-        wanted: Wanted,
-        give_up: BootTime,
-    ) -> Result<Client, BackendError> {
+    pub(crate) async fn connect(&self, wanted: Wanted, call: Call<'_>) -> Result<Client, BackendError> {
+        let op = call.op();
         self.refuse_closed(op)?;
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
         let (mut last, mut tries, mut health) = (None, 0, None);
         let mut full_backoff: Option<Backoff> = None;
         // The client makes two round trips: the session, and a ping.
-        let give_up = give_up.max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
+        let give_up = call.first_deadline().max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
+        let call = self.until(op, give_up);
         loop {
             if self.now() >= give_up {
                 let late = || ERRORS.timed_out(op, Does::Read, self.config.connect_timeout);
@@ -251,13 +258,12 @@ impl Link {
             }
             let began = self.now();
             let opening = select(Box::pin(self.open(wanted)), Box::pin(self.measure(give_up)));
-            let opened =
-                Call::until(&self.pace, give_up).task(opening).await.ok().map(|first| first.factor_first().0);
+            let opened = call.task(opening).await.ok().map(|first| first.factor_first().0);
             if matches!(opened, Some(Some(Ok(_)))) {
                 self.pace.answered(began, self.now());
             }
             let error = match opened {
-                Some(Some(Ok(client))) => match self.log_in(op, client, give_up).await {
+                Some(Some(Ok(client))) => match self.log_in(client, call).await {
                     Ok(client) => {
                         self.sessions.fetch_add(1, Ordering::Relaxed);
                         let following = follow(
@@ -379,15 +385,11 @@ impl Link {
     }
 
     /// A short-lived session on one server, in one try.
-    pub(crate) async fn connect_to(
-        &self,
-        endpoint: &str,
-        wanted: Wanted,
-        give_up: BootTime,
-    ) -> Option<Client> {
+    pub(crate) async fn connect_to(&self, endpoint: &str, wanted: Wanted, call: Call<'_>) -> Option<Client> {
         self.refuse_closed(CONNECT).ok()?;
-        let opened = self.context.timeout_at(give_up, self.open_at(endpoint.to_owned(), wanted)).await?;
-        self.log_in(CONNECT, opened?.ok()?, give_up).await.ok()
+        let opened =
+            self.context.timeout_at(call.first_deadline(), self.open_at(endpoint.to_owned(), wanted)).await?;
+        self.log_in(opened?.ok()?, call).await.ok()
     }
 
     /// Closes a session, and waits until its connection is gone or until `give_up`.
@@ -403,11 +405,11 @@ impl Link {
     }
 
     /// Logs a session in that did not come with its login.
-    async fn log_in(&self, op: &'static str, client: Client, give_up: BootTime) -> Result<Client, Failure> {
+    async fn log_in(&self, client: Client, call: Call<'_>) -> Result<Client, Failure> {
         if !self.logs_in_at_once.load(Ordering::Acquire) {
             for login in logins(&self.config) {
                 let asking = async { client.auth("digest", login.as_bytes()).await };
-                self.call(op, Does::Read, give_up, asking).await?;
+                self.send(call, Does::Read, asking).await?;
             }
         }
         Ok(client)

@@ -63,14 +63,14 @@ impl Class {
 
     /// Makes the next session, unless somebody else just did.
     async fn make(
-        self: Arc<Self>,
-        link: Arc<Link>,
-        op: &'static str,
+        &self,
+        link: &Link,
         key: Key,
         ttl: Duration,
         slack: Slack,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Arc<Session>, BackendError> {
+        let op = call.op();
         // Whoever is before us has a time limit too.
         let _making = self.making.lock().await;
         if let Some(session) = self.join(link.now()) {
@@ -80,10 +80,8 @@ impl Class {
         let timeout = slack.session(ttl);
         let silence = slack.silence(ttl).filter(|_| keeps_names);
         let sent = link.now();
-        let client = link
-            .connect(op, Wanted { timeout, silence, is_detached: false }, give_up)
-            .await
-            .map_err(of_attempt)?;
+        let client =
+            link.connect(Wanted { timeout, silence, is_detached: false }, call).await.map_err(of_attempt)?;
         let given = client.session_timeout();
         if given < timeout && keeps_names {
             return Err(too_short(op, given, timeout).into_error(op));
@@ -166,22 +164,20 @@ impl Pool {
     pub(crate) async fn join(
         &self,
         link: &Arc<Link>,
-        op: &'static str,
         key: Key,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Arc<Session>, BackendError> {
-        self.session(link, op, key, Duration::from_millis(key.ttl_ms), give_up).await
+        self.session(link, key, Duration::from_millis(key.ttl_ms), call).await
     }
 
     /// A session for calls that keep no name.
     pub(crate) async fn control(
         &self,
         link: &Arc<Link>,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Arc<Session>, BackendError> {
         let Some(session) = self.borrowable() else {
-            return self.session(link, op, Key::CONTROL, self.control, give_up).await;
+            return self.session(link, Key::CONTROL, self.control, call).await;
         };
         session.used(link.now());
         drop(self.take_control());
@@ -224,12 +220,11 @@ impl Pool {
     async fn session(
         &self,
         link: &Arc<Link>,
-        op: &'static str,
         key: Key,
         ttl: Duration,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Arc<Session>, BackendError> {
-        let class = self.class(op, key)?;
+        let class = self.class(call.op(), key)?;
         if let Some(session) = class.join(link.now()) {
             return Ok(session);
         }
@@ -237,15 +232,18 @@ impl Pool {
         if replaces_control && let Some(control) = self.take_control().and_then(Arc::into_inner) {
             // Closed first, so that the server counts one connection at a time.
             let now = link.now();
-            control.close(link, now + give_up.since(now) / 4).await;
+            control.close(link, now + call.first_deadline().since(now) / 4).await;
         }
         // On the I/O thread: a caller that is not polled any more would keep the session from everybody.
-        let making = class.make(Arc::clone(link), op, key, ttl, self.slack, give_up);
+        let (its_link, slack, op, deadline) =
+            (Arc::clone(link), self.slack, call.op(), call.first_deadline());
+        let making =
+            async move { class.make(&its_link, key, ttl, slack, its_link.until(op, deadline)).await };
         // An error means that the I/O runtime is gone.
         let made = Call::new(&link.pace)
             .follow(link.context.io().spawn(making))
             .await
-            .map_err(|_| ERRORS.stopped(op, Does::Read))?;
+            .map_err(|_| ERRORS.stopped(call.op(), Does::Read))?;
         if self.borrowable().is_some() {
             drop(self.take_control());
         }

@@ -1,7 +1,7 @@
 //! Reads of nodes, for which a missing node is an answer and no failure.
 
 use futures_util::future::{join, try_join_all};
-use leasehold_core::BootTime;
+use leasehold_backend_common::call::Call;
 use zookeeper_client::{Client, Error, MultiReadResult, Stat};
 
 use crate::conn::link::Link;
@@ -102,40 +102,37 @@ impl Link {
     /// The answers to `gets`, which the server reads in this order, in one round trip.
     pub(crate) async fn many(
         &self,
-        op: &'static str,
         client: &Client,
         gets: &[Get],
         read: Read,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Vec<Got>, Failure> {
         if gets.is_empty() {
             return Ok(Vec::new());
         }
-        self.call(op, Does::Read, give_up, send_all(client, gets, read)).await
+        self.send(call, Does::Read, send_all(client, gets, read)).await
     }
 
     /// The data of a node; none if it is missing.
     pub(crate) async fn data(
         &self,
-        op: &'static str,
         client: &Client,
         path: &str,
         read: Read,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<(Vec<u8>, Stat)>, Failure> {
-        self.call(op, Does::Read, give_up, read.send(client, path, || client.get_data(path))).await
+        self.send(call, Does::Read, read.send(client, path, || client.get_data(path))).await
     }
 
     /// The children of a node, of which a missing one has none.
     pub(crate) async fn children(
         &self,
-        op: &'static str,
         client: &Client,
         path: &str,
         read: Read,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Vec<String>, Failure> {
         let listing = read.send(client, path, || client.list_children(path));
-        Ok(self.call(op, Does::Read, give_up, listing).await?.unwrap_or_default())
+        Ok(self.send(call, Does::Read, listing).await?.unwrap_or_default())
     }
 }

@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BootTime, ErrorKind};
 use parking_lot::Mutex;
 use zookeeper_client::Client;
@@ -265,10 +266,9 @@ impl Session {
         self: &Arc<Self>,
         link: &Arc<Link>,
         keys: &Keys,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
-        self.beat_since(link.now(), link, keys, op, give_up).await
+        self.beat_since(link.now(), link, keys, call).await
     }
 
     /// As [`Session::beat`]; one that was sent after `since` will do.
@@ -277,15 +277,16 @@ impl Session {
         since: BootTime,
         link: &Arc<Link>,
         keys: &Keys,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
         let (session, its_link, keys) = (Arc::clone(self), Arc::clone(link), keys.clone());
-        let beating = async move { session.beat_here(since, &its_link, &keys, op, give_up).await };
+        let (op, deadline) = (call.op(), call.first_deadline());
+        let beating =
+            async move { session.beat_here(since, &its_link, &keys, its_link.until(op, deadline)).await };
         match link.context.io().spawn(beating).await {
             Ok(beat) => beat,
             // The I/O runtime is gone.
-            Err(_) => Err(ERRORS.stopped(op, Does::Write).into()),
+            Err(_) => Err(ERRORS.stopped(call.op(), Does::Write).into()),
         }
     }
 
@@ -295,8 +296,7 @@ impl Session {
         since: BootTime,
         link: &Link,
         keys: &Keys,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
         // A defect for the tests: the client of ZooKeeper has not said that the session is over.
         if leasehold_core::mutant!(ZkLibraryIsBelieved) && !self.is_over() {
@@ -325,7 +325,7 @@ impl Session {
             }
             paths
         };
-        let paths = link.call(op, Does::Write, give_up, asking).await?;
+        let paths = link.send(call, Does::Write, asking).await?;
         // A list is asked for below a path, and compared as a text: `lease2` begins like `lease`.
         let below = format!("{leases}/");
         let paths = paths.into_iter().filter(|path| path.starts_with(&below)).collect();

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_core::{
     AcquireRequest, Admission, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, Mode,
     Token,
@@ -93,12 +94,12 @@ impl Store {
     pub(crate) async fn acquire(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.link.refuse_closed(OP)?;
         // However short the ttl is: who has the name is worth knowing later, too.
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         let tag = Tag::of(&request.owner);
         let mut asking = Asking::new(self, tag, true);
         let (mut met_others, mut session_ended) = (false, false);
         for _ in 0..TRIES_MAX {
-            let mut tried = self.attempt(request, &mut asking, give_up).await;
+            let mut tried = self.attempt(request, &mut asking, call).await;
             if session_ended {
                 // What it made may stand a while longer, where the servers count its time anew.
                 tried = tried.map_err(BackendError::with_unknown_effect);
@@ -140,40 +141,38 @@ impl Store {
         self: &Arc<Self>,
         request: &AcquireRequest,
         asking: &mut Asking<'_>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let (name, tag) = (&request.name, asking.tag);
         if let Some(entry) = self.table.entry(tag, name) {
             return match entry.kind {
-                Kind::Held => self.again(request, &entry, give_up).await,
-                Kind::Waiting => self.advance(request, &entry, give_up).await,
-                Kind::Ending | Kind::Ended => {
-                    self.forget_deleted(OP, &entry, give_up).await.map(|()| Tried::Again)
-                }
+                Kind::Held => self.again(request, &entry, call).await,
+                Kind::Waiting => self.advance(request, &entry, call).await,
+                Kind::Ending | Kind::Ended => self.forget_deleted(&entry, call).await.map(|()| Tried::Again),
             };
         }
-        let session = self.join(OP, request, asking, give_up).await?;
+        let session = self.join(request, asking, call).await?;
         let may_spare_a_write = !writes_anyway(request) && self.contended.is_met(name, self.link.now());
         if self.table.is_unclear(tag) || may_spare_a_write {
-            let line = match self.line(&session, OP, name, Read::Synced, give_up).await {
+            let line = match self.line(&session, name, Read::Synced, call).await {
                 Err(Failure::SessionOver) => return Ok(Tried::SessionEnded),
                 line => line.or_error(OP)?,
             };
-            if let Some(tried) = self.look_first(request, tag, &session, &line, give_up).await? {
+            if let Some(tried) = self.look_first(request, tag, &session, &line, call).await? {
                 return Ok(tried);
             }
         }
-        let Some(made) = self.make(OP, request, &session, asking, give_up).await? else {
+        let Some(made) = self.make(request, &session, asking, call).await? else {
             return Ok(Tried::SessionEnded);
         };
         if !made.is_current() {
-            self.take_back(made.entry, give_up).await?;
-            self.outdated(OP, made.known, made.seen.as_ref(), give_up).await?;
+            self.take_back(made.entry, call).await?;
+            self.outdated(made.known, made.seen.as_ref(), call).await?;
             return Ok(Tried::Again);
         }
         if made.entry.place.is_worn() {
-            let line = self.leave_worn(OP, made, give_up).await?;
-            return Ok(match self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)? {
+            let line = self.leave_worn(made, call).await?;
+            return Ok(match self.occupant(&session, name, &line, call).await.or_error(OP)? {
                 Occupant::Nobody => Tried::Freed,
                 occupant => Tried::Held(occupant.contention()),
             });
@@ -182,7 +181,7 @@ impl Store {
         let admitted = match is_newest && line.places.len() == 1 {
             // No other reader can have settled this node.
             true => Ok((line, entry.token)),
-            false => self.admit(request, &entry, line, give_up).await,
+            false => self.admit(request, &entry, line, call).await,
         };
         let line = match admitted {
             Ok((line, token)) => {
@@ -196,17 +195,17 @@ impl Store {
             }
         };
         match line.decide(entry.place) {
-            Decision::Granted if line.foreign.is_none() => self.grant(request, entry, sent, give_up).await,
+            Decision::Granted if line.foreign.is_none() => self.grant(request, entry, sent, call).await,
             Decision::Gone => Ok(Tried::Again),
             Decision::Granted | Decision::Behind { .. } => {
                 // A defect for the tests: whoever made this owner's node, it is a grant.
                 if leasehold_core::mutant!(ZkOldNodeAdopted)
                     && let Some(old) = line.holder().filter(|holder| holder.tag == tag)
                 {
-                    self.take_back(entry, give_up).await?;
-                    return self.adopt_old(request, &session, old, give_up).await;
+                    self.take_back(entry, call).await?;
+                    return self.adopt_old(request, &session, old, call).await;
                 }
-                self.refuse(request, entry, &line, give_up).await
+                self.refuse(request, entry, &line, call).await
             }
         }
     }
@@ -214,53 +213,42 @@ impl Store {
     /// The session that has room for this owner's node. After an unknown outcome that is the lane of the earlier attempt.
     async fn join(
         &self,
-        op: &'static str,
         request: &AcquireRequest,
         asking: &mut Asking<'_>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Arc<Session>, BackendError> {
         let earlier = asking.seat.clone().or_else(|| self.table.unclear_seat(asking.tag));
         let seat = match earlier.filter(|seat| seat.key.ttl_ms == millis(request.store_ttl)) {
             Some(seat) => seat,
             None => self.pool.seat(
-                op,
+                call.op(),
                 request.store_ttl,
                 self.keys.dir(&request.name).len() + 1 + Place::BYTES_MAX,
             )?,
         };
         let key = asking.seat.insert(seat).key;
-        self.pool.join(&self.link, op, key, give_up).await
+        self.pool.join(&self.link, key, call).await
     }
 
     /// Deletes a node at the end of the sequence counter, and its directory if that is empty. Returns the rest of the queue.
-    async fn leave_worn(
-        &self,
-        op: &'static str,
-        made: Made,
-        give_up: BootTime,
-    ) -> Result<Line, BackendError> {
+    async fn leave_worn(&self, made: Made, call: Call<'_>) -> Result<Line, BackendError> {
         let Made { entry, mut line, .. } = made;
         line.places.retain(|place| *place != entry.place);
         let (session, name) = (Arc::clone(&entry.session), entry.name.clone());
-        self.take_back(entry, give_up).await?;
-        self.renew_directory(op, &session, &name, &line, give_up).await?;
+        self.take_back(entry, call).await?;
+        self.renew_directory(&session, &name, &line, call).await?;
         Ok(line)
     }
 
     /// Forgets this owner's last node if it is gone, and fails if not. Others see a delete before the sweeper gets its reply.
-    async fn forget_deleted(
-        &self,
-        op: &'static str,
-        entry: &Entry,
-        give_up: BootTime,
-    ) -> Result<(), BackendError> {
-        match self.read(&entry.session, op, &entry.name, entry.place, give_up).await {
+    async fn forget_deleted(&self, entry: &Entry, call: Call<'_>) -> Result<(), BackendError> {
+        match self.read(&entry.session, &entry.name, entry.place, call).await {
             Ok(None) | Err(Failure::SessionOver) => {
                 self.table.remove(entry.place);
                 Ok(())
             }
-            Ok(Some(_)) => Err(still_ending(op)),
-            Err(failure) => Err(failure.into_error(op)),
+            Ok(Some(_)) => Err(still_ending(call.op())),
+            Err(failure) => Err(failure.into_error(call.op())),
         }
     }
 
@@ -270,35 +258,35 @@ impl Store {
         op: &'static str,
         request: &AcquireRequest,
     ) -> Result<Option<(Place, Line)>, BackendError> {
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(op);
         let (name, tag) = (&request.name, Tag::of(&request.owner));
         let mut asking = Asking::new(self, tag, false);
         for _ in 0..TRIES_MAX {
             if let Some(entry) = self.table.entry(tag, name) {
-                self.forget_deleted(op, &entry, give_up).await?;
+                self.forget_deleted(&entry, call).await?;
             }
-            let session = self.join(op, request, &mut asking, give_up).await?;
+            let session = self.join(request, &mut asking, call).await?;
             if self.table.is_unclear(tag) {
-                let line = self.line(&session, op, name, Read::Synced, give_up).await.or_error(op)?;
+                let line = self.line(&session, name, Read::Synced, call).await.or_error(op)?;
                 // Behind a node of its own nobody is ever the first.
-                if let Some(entry) = self.find_own(op, request, tag, &session, &line, give_up).await? {
+                if let Some(entry) = self.find_own(request, tag, &session, &line, call).await? {
                     let place = entry.place;
                     self.table.put(entry);
                     return Ok(Some((place, line)));
                 }
             }
-            let Some(made) = self.make(op, request, &session, &mut asking, give_up).await? else { continue };
+            let Some(made) = self.make(request, &session, &mut asking, call).await? else { continue };
             asking.settled();
             if made.entry.place.is_worn() {
-                return self.leave_worn(op, made, give_up).await.map(|_| None);
+                return self.leave_worn(made, call).await.map(|_| None);
             }
             if made.is_current() {
                 let place = made.entry.place;
                 self.table.put(made.entry);
                 return Ok(Some((place, made.line)));
             }
-            self.take_back(made.entry, give_up).await?;
-            self.outdated(op, made.known, made.seen.as_ref(), give_up).await?;
+            self.take_back(made.entry, call).await?;
+            self.outdated(made.known, made.seen.as_ref(), call).await?;
         }
         Err(ERRORS.busy(op))
     }
@@ -306,14 +294,14 @@ impl Store {
     /// Makes the node, with the list and `meta` behind it; none when the session ended, and with it whatever it made.
     async fn make(
         &self,
-        op: &'static str,
         request: &AcquireRequest,
         session: &Arc<Session>,
         asking: &mut Asking<'_>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Made>, BackendError> {
+        let op = call.op();
         let (name, tag) = (&request.name, asking.tag);
-        let known = self.known(op, give_up).await?;
+        let known = self.known(call).await?;
         if known.meta.is_sealed() {
             return Err(ERRORS.exhausted(op));
         }
@@ -359,7 +347,7 @@ impl Store {
                 };
                 Ok((created.await?, looked.and_then(around), changed))
             };
-            match self.link.call(op, Does::Write, give_up, making).await {
+            match self.link.send(call, Does::Write, making).await {
                 Ok(((stat, sequence), looked, changed)) => {
                     session.answered(sent);
                     let sequence = i32::try_from(sequence.into_i64()).map_err(|_| {
@@ -382,7 +370,7 @@ impl Store {
                         // Nobody knows whose turn it is, and the node would be in everybody's way.
                         Err(failure) => {
                             asking.settled();
-                            self.take_back(entry, give_up).await?;
+                            self.take_back(entry, call).await?;
                             Err(failure.into_error(op))
                         }
                     };
@@ -400,7 +388,7 @@ impl Store {
                     asking.settled();
                     // Somebody deleted all of it.
                     self.tokens.doubt();
-                    self.prepare(op, give_up).await?;
+                    self.prepare(call).await?;
                 }
                 Err(failure) => {
                     if !failure.is_unknown() {
@@ -449,11 +437,11 @@ impl Store {
     }
 
     /// Deletes a place that was just made; whatever becomes of this call, it goes.
-    async fn take_back(&self, entry: Entry, give_up: BootTime) -> Result<(), BackendError> {
+    async fn take_back(&self, entry: Entry, call: Call<'_>) -> Result<(), BackendError> {
         let (place, session, path) = (entry.place, Arc::clone(&entry.session), entry.path.clone());
         self.table.put(Entry { kind: Kind::Ending, ..entry });
         let ending = Ending { store: self, place };
-        match self.delete(&session, OP, &path, give_up).await {
+        match self.delete(&session, &path, call).await {
             Ok(()) | Err(Failure::NoNode | Failure::SessionOver) => {
                 ending.gone();
                 Ok(())
@@ -475,11 +463,11 @@ impl Store {
         request: &AcquireRequest,
         mut entry: Entry,
         sent: BootTime,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
-            self.take_back(entry, give_up).await?;
-            self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
+            self.take_back(entry, call).await?;
+            self.lift(call, |meta, zxid| meta.raised(zxid, floor)).await?;
             return Ok(Tried::Again);
         }
         let grant = granted(request, &entry, sent);
@@ -496,14 +484,14 @@ impl Store {
         request: &AcquireRequest,
         entry: Entry,
         line: &Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let session = Arc::clone(&entry.session);
         let (place, path) = (entry.place, entry.path.clone());
         let stays = request.admission == Admission::Queue && line.foreign.is_none();
         let mut before = line.clone();
         before.places.retain(|other| *other != place);
-        let looking = self.occupant(&session, OP, &request.name, &before, give_up);
+        let looking = self.occupant(&session, &request.name, &before, call);
         let occupant = if stays {
             self.table.put(entry);
             looking.await
@@ -512,7 +500,7 @@ impl Store {
             self.table.put(Entry { kind: Kind::Ending, ..entry });
             let ending = Ending { store: self, place };
             let (occupant, deleted) =
-                futures_util::future::join(looking, self.delete(&session, OP, &path, give_up)).await;
+                futures_util::future::join(looking, self.delete(&session, &path, call)).await;
             match deleted {
                 Ok(()) | Err(Failure::NoNode) => ending.gone(),
                 Err(_) => drop(ending),
@@ -532,24 +520,23 @@ impl Store {
     /// The node of this owner that an earlier attempt made whose answer was lost. Without one nothing is unclear any more.
     async fn find_own(
         &self,
-        op: &'static str,
         request: &AcquireRequest,
         tag: Tag,
         session: &Arc<Session>,
         line: &Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Entry>, BackendError> {
         let name = &request.name;
         let own = line.of(tag).find(|place| place.session == session.id);
         let mut found = None;
         if let Some(place) = own {
-            found = self.read(session, op, name, place, give_up).await.or_error(op)?;
+            found = self.read(session, name, place, call).await.or_error(call.op())?;
         }
         let Some(found) = found else {
             self.table.settled(tag);
             return Ok(None);
         };
-        let known = self.known(op, give_up).await?;
+        let known = self.known(call).await?;
         let seat = self.table.unclear_seat(tag);
         self.table.settled(tag);
         let entry = Entry {
@@ -567,7 +554,7 @@ impl Store {
             keep_until: BootTime::ZERO,
         };
         if entry.place.is_worn() {
-            return self.take_back(entry, give_up).await.map(|()| None);
+            return self.take_back(entry, call).await.map(|()| None);
         }
         Ok(Some(entry))
     }
@@ -579,15 +566,15 @@ impl Store {
         tag: Tag,
         session: &Arc<Session>,
         line: &Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Tried>, BackendError> {
         let name = &request.name;
         let was_try = self.table.is_grant_unclear(tag) && request.admission == Admission::Try;
-        if let Some(entry) = self.find_own(OP, request, tag, session, line, give_up).await? {
+        if let Some(entry) = self.find_own(request, tag, session, line, call).await? {
             if was_try && line.decide(entry.place) != Decision::Granted {
                 // A try that is refused leaves nothing behind, however late it is told.
                 self.contended.met(name, self.link.now());
-                self.take_back(entry, give_up).await?;
+                self.take_back(entry, call).await?;
             } else {
                 self.table.put(entry);
             }
@@ -599,7 +586,7 @@ impl Store {
         if writes_anyway(request) && line.foreign.is_none() {
             return Ok(None);
         }
-        let occupant = self.occupant(session, OP, name, line, give_up).await.or_error(OP)?;
+        let occupant = self.occupant(session, name, line, call).await.or_error(OP)?;
         Ok(Some(match occupant {
             // Only when nobody is left there is one write more: whoever writes beside others is in their way.
             Occupant::Nobody => Tried::Freed,

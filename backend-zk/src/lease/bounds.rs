@@ -37,9 +37,9 @@ async fn check(store: &Weak<Store>, link: &Link, endpoint: &str) {
     loop {
         let Some(timeout) = store.upgrade().and_then(|store| store.pool.longest_timeout()) else { return };
         let wanted = Wanted { timeout, silence: None, is_detached: false };
-        let give_up = link.now() + link.config.connect_timeout;
+        let call = link.begin_connect();
         let Some(given) =
-            link.connect_to(endpoint, wanted, give_up).await.map(|client| client.session_timeout())
+            link.connect_to(endpoint, wanted, call).await.map(|client| client.session_timeout())
         else {
             if !slept_until(&link.context, link.now() + backoff.next_jittered()).await {
                 return;

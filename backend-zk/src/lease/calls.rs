@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, ReleaseRequest, Released};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, Inspection, LeaseName, ReleaseRequest, Released};
 
 use crate::conn::reads::Read;
 use crate::conn::session::Session;
@@ -15,17 +16,11 @@ use crate::lease::table::{Entry, Kind};
 
 impl Store {
     /// Deletes one node.
-    pub(crate) async fn delete(
-        &self,
-        session: &Session,
-        op: &'static str,
-        path: &str,
-        give_up: BootTime,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn delete(&self, session: &Session, path: &str, call: Call<'_>) -> Result<(), Failure> {
         let client = session.client()?;
         let sent = self.link.now();
         let deleting = session.deletes.delete(self.link.context.io(), &client, path);
-        self.link.call(op, Does::Write, give_up, deleting).await?;
+        self.link.send(call, Does::Write, deleting).await?;
         session.answered(sent);
         Ok(())
     }
@@ -39,14 +34,14 @@ impl Store {
         const OP: &str = "release";
         self.link.refuse_closed(OP)?;
         let (name, tag) = (&request.claim.name, Tag::of(&request.claim.owner));
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         if request.keep_for > self.profile.ttl_max {
             return Err(self.keeps_not_so_long(OP, request.keep_for));
         }
         self.table.keep_nothing(tag);
         let known = self.table.entry(tag, name);
         let Some(entry) = known.filter(|_| !self.table.is_unclear(tag)) else {
-            return self.release_unknown(request, tag, give_up).await;
+            return self.release_unknown(request, tag, call).await;
         };
         // A defect for the tests: a place in the line counts as a grant.
         let was_held = entry.was_held || leasehold_core::mutant!(ZkPlaceIsReleased);
@@ -59,12 +54,12 @@ impl Store {
         // A defect for the tests: whoever comes first in the line goes.
         if leasehold_core::mutant!(ZkReleaseIgnoresOwner) {
             ending.gone();
-            return self.release_first(name, give_up).await;
+            return self.release_first(name, call).await;
         }
         let ended = if keep_for.is_zero() {
-            self.delete(&entry.session, OP, &entry.path, give_up).await
+            self.delete(&entry.session, &entry.path, call).await
         } else {
-            self.keep(OP, name, (entry.place, entry.token), keep_for, give_up).await
+            self.keep(name, (entry.place, entry.token), keep_for, call).await
         };
         match ended {
             Ok(()) if was_held => {
@@ -74,13 +69,13 @@ impl Store {
             // The place is gone, and the caller learns who has the name.
             Ok(()) => {
                 ending.gone();
-                let answer = self.release_unknown(request, tag, give_up).await;
+                let answer = self.release_unknown(request, tag, call).await;
                 answer.map_err(BackendError::with_unknown_effect)
             }
             // Gone, or as good as gone: whose is the name now?
             Err(Failure::NoNode | Failure::SessionOver) => {
                 ending.gone();
-                self.release_unknown(request, tag, give_up).await
+                self.release_unknown(request, tag, call).await
             }
             // No session could be opened for the kept name. The node stays, and the sweeper tries again.
             Err(Failure::Error(error)) if !keep_for.is_zero() && error.is_retryable() => {
@@ -103,14 +98,14 @@ impl Store {
         self: &Arc<Self>,
         request: &ReleaseRequest,
         tag: Tag,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Released, BackendError> {
         const OP: &str = "release";
         let name = &request.claim.name;
-        let session = self.pool.control(&self.link, OP, give_up).await?;
-        let mut line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
+        let session = self.pool.control(&self.link, call).await?;
+        let mut line = self.line(&session, name, Read::Synced, call).await.or_error(OP)?;
         if leasehold_core::mutant!(ZkReleaseIgnoresOwner) && line.holder().is_some() {
-            return self.release_first(name, give_up).await;
+            return self.release_first(name, call).await;
         }
         let may_hold = self.table.may_hold(tag, name);
         let held = line.holder().filter(|first| first.tag == tag && may_hold);
@@ -119,14 +114,12 @@ impl Store {
         for place in &own {
             let is_grant = held == Some(*place);
             let ended = if is_grant && !request.keep_for.is_zero() {
-                match self.read(&session, OP, name, *place, give_up).await.or_error(OP)? {
-                    Some(found) => {
-                        self.keep(OP, name, (*place, found.token), request.keep_for, give_up).await
-                    }
+                match self.read(&session, name, *place, call).await.or_error(OP)? {
+                    Some(found) => self.keep(name, (*place, found.token), request.keep_for, call).await,
                     None => Err(Failure::NoNode),
                 }
             } else {
-                self.delete(&session, OP, &self.path(name, *place), give_up).await
+                self.delete(&session, &self.path(name, *place), call).await
             };
             match ended {
                 Ok(()) => is_released |= is_grant,
@@ -142,7 +135,7 @@ impl Store {
         if is_released {
             return Ok(Released::Released);
         }
-        let occupant = self.occupant(&session, OP, name, &line, give_up).await;
+        let occupant = self.occupant(&session, name, &line, call).await;
         let occupant = occupant.map_err(|failure| match failure.into_error(OP) {
             error if own.is_empty() => error,
             error => error.with_unknown_effect(),
@@ -150,12 +143,12 @@ impl Store {
         Ok(not_ours(occupant?))
     }
 
-    async fn release_first(&self, name: &LeaseName, give_up: BootTime) -> Result<Released, BackendError> {
+    async fn release_first(&self, name: &LeaseName, call: Call<'_>) -> Result<Released, BackendError> {
         const OP: &str = "release";
-        let session = self.pool.control(&self.link, OP, give_up).await?;
-        let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
+        let session = self.pool.control(&self.link, call).await?;
+        let line = self.line(&session, name, Read::Synced, call).await.or_error(OP)?;
         if let Some(first) = line.holder() {
-            self.delete(&session, OP, &self.path(name, first), give_up).await.or_error(OP)?;
+            self.delete(&session, &self.path(name, first), call).await.or_error(OP)?;
         }
         Ok(Released::Released)
     }
@@ -164,14 +157,14 @@ impl Store {
     pub(crate) async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         const OP: &str = "inspect";
         self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         for _ in 0..TRIES_MAX {
-            let session = self.pool.control(&self.link, OP, give_up).await?;
-            let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
-            match self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)? {
+            let session = self.pool.control(&self.link, call).await?;
+            let line = self.line(&session, name, Read::Synced, call).await.or_error(OP)?;
+            match self.occupant(&session, name, &line, call).await.or_error(OP)? {
                 // It ended between the two looks.
                 Occupant::Nobody if !line.is_free() => {}
-                occupant => return self.inspection(&session, OP, name, (&line, &occupant), give_up).await,
+                occupant => return self.inspection(&session, name, (&line, &occupant), call).await,
             }
         }
         Err(ERRORS.busy(OP))

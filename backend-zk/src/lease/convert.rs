@@ -3,9 +3,8 @@
 //! One transaction replaces the writer's node by a settled reader's with the same sequence and token. The new node has the
 //! new owner's tag in its path, so no delete of the old owner can reach it. The readers that wait behind the old node watch it.
 
-use std::time::Duration;
-
-use leasehold_core::{AcquireRequest, BackendError, BootTime, Claim, Convert, Grant, async_trait};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Grant, async_trait};
 
 use crate::backend::ZkBackend;
 use crate::conn::session::Session;
@@ -29,7 +28,7 @@ impl Convert for ZkBackend {
 impl Store {
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
         self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         let held = |owner| {
             let entry = self.table.entry(Tag::of(owner), &to.name);
             entry.filter(|entry| entry.kind == Kind::Held && entry.expires > self.link.now())
@@ -38,12 +37,12 @@ impl Store {
             let grant = match (held(&to.owner), held(&from.owner)) {
                 // An earlier try may have been applied.
                 (Some(new), _) => {
-                    match self.again(to, &new, give_up).await.map_err(BackendError::with_unknown_effect)? {
+                    match self.again(to, &new, call).await.map_err(BackendError::with_unknown_effect)? {
                         Tried::Granted(grant) => Some(grant),
                         _ => None,
                     }
                 }
-                (None, Some(old)) => self.hand_over(&old, to, give_up).await.or_error(OP)?,
+                (None, Some(old)) => self.hand_over(&old, to, call).await.or_error(OP)?,
                 (None, None) => return Ok(None),
             };
             if grant.is_some() {
@@ -61,16 +60,16 @@ impl Store {
         &self,
         old: &Entry,
         to: &AcquireRequest,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Grant>, Failure> {
         let info = mark::settled(OP, &to.holder_info)?;
         if old.session.is_retired() {
-            if self.relocate(OP, old, give_up).await?.is_none() {
+            if self.relocate(old, call).await?.is_none() {
                 self.table.remove(old.place);
             }
             return Ok(None);
         }
-        let mut found = match self.read(&old.session, OP, &old.name, old.place, give_up).await {
+        let mut found = match self.read(&old.session, &old.name, old.place, call).await {
             Ok(Some(found)) => found,
             // The sweeper is moving it.
             Ok(None) if old.session.is_retired() => return Ok(None),
@@ -87,7 +86,7 @@ impl Store {
         self.table.put(new.clone());
         let sent = self.link.now();
         let unanswered = Unanswered { store: self, session: &new.session };
-        let is_replaced = self.replace(OP, &old.path, &new, found, give_up).await?;
+        let is_replaced = self.replace(&old.path, &new, found, call).await?;
         std::mem::forget(unanswered);
         if !is_replaced {
             return Ok(None);

@@ -1,9 +1,8 @@
 //! Forced releases: of the holder, of readers, or of a kept name.
 
-use std::time::Duration;
-
 use futures_util::future::join;
-use leasehold_core::{BackendError, BootTime, ForceRelease, Released};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ForceRelease, Released};
 use zookeeper_client::{Client, CreateMode};
 
 use crate::conn::pool::millis;
@@ -39,15 +38,15 @@ impl Store {
     }
 
     async fn force(&self, request: &ForceRelease, has_deleted: &mut bool) -> Result<Released, BackendError> {
-        let (name, give_up) = (&request.name, self.link.give_up(Duration::MAX));
+        let (name, call) = (&request.name, self.link.begin(OP));
         let (mut has_note, mut keeper) = (false, None);
-        // Readers come and go between the read and the write, so only `give_up` bounds the repeats.
+        // Readers come and go between the read and the write, so only the call's deadline bounds the repeats.
         loop {
-            let session = self.pool.control(&self.link, OP, give_up).await?;
-            let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
-            let occupant = self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)?;
+            let session = self.pool.control(&self.link, call).await?;
+            let line = self.line(&session, name, Read::Synced, call).await.or_error(OP)?;
+            let occupant = self.occupant(&session, name, &line, call).await.or_error(OP)?;
             let holders = self
-                .holders(&session, OP, name, (&line, &occupant), Some(request.token), give_up)
+                .holders(&session, name, (&line, &occupant), Some(request.token), call)
                 .await
                 .or_error(OP)?;
             let meant: Vec<&Found> = holders.iter().filter(|holder| is_meant(request, holder)).collect();
@@ -57,7 +56,7 @@ impl Store {
                     Occupant::Nobody if !line.is_free() => continue,
                     _ if *has_deleted => return Ok(Released::Released),
                     Occupant::Kept(_, token) if token == request.token => {
-                        match self.force_kept(OP, &session, request, give_up).await {
+                        match self.force_kept(&session, request, call).await {
                             Err(Failure::NoNode | Failure::BadVersion) => continue,
                             answer => return answer.or_error(OP),
                         }
@@ -66,12 +65,12 @@ impl Store {
                 }
             }
             if !has_note {
-                keeper = self.announce(request, give_up).await?;
+                keeper = self.announce(request, call).await?;
                 has_note = true;
             }
             if keeper.is_some() {
                 let others = holders.iter().filter(|it| !is_meant(request, it)).cloned().collect();
-                if !self.mark_holders(&session, name, others, give_up).await.or_error(OP)? {
+                if !self.mark_holders(&session, name, others, call).await.or_error(OP)? {
                     continue;
                 }
             }
@@ -80,8 +79,8 @@ impl Store {
             let paths = meant.iter().take(DELETES_AT_ONCE).map(|holder| self.path(name, holder.place));
             let paths: Vec<String> = paths.collect();
             let ended = match keeper.as_ref().filter(|_| is_last) {
-                Some(keeper) => self.end_all(keeper, &paths, Some((request, line.is_kept)), give_up).await,
-                None => self.end_all(&session.client().or_error(OP)?, &paths, None, give_up).await,
+                Some(keeper) => self.end_all(keeper, &paths, Some((request, line.is_kept)), call).await,
+                None => self.end_all(&session.client().or_error(OP)?, &paths, None, call).await,
             };
             match ended {
                 Ok(()) if !is_group => return Ok(Released::Released),
@@ -94,21 +93,17 @@ impl Store {
     }
 
     /// Writes the note, and returns the session for the kept name if the request needs one.
-    async fn announce(
-        &self,
-        request: &ForceRelease,
-        give_up: BootTime,
-    ) -> Result<Option<Client>, BackendError> {
+    async fn announce(&self, request: &ForceRelease, call: Call<'_>) -> Result<Option<Client>, BackendError> {
         let keeper = async {
             match request.keep_for.is_zero() {
                 true => Ok(None),
-                false => self.alone(OP, request.keep_for, give_up).await.map(Some),
+                false => self.alone(request.keep_for, call).await.map(Some),
             }
         };
         // Both at once, since sessions take their time.
-        let (notes, keeper) = join(self.alone(OP, self.note_for(), give_up), keeper).await;
+        let (notes, keeper) = join(self.alone(self.note_for(), call), keeper).await;
         let (notes, keeper) = (notes?, keeper?);
-        self.note(OP, &notes, request, give_up).await?;
+        self.note(&notes, request, call).await?;
         Ok(keeper)
     }
 
@@ -118,7 +113,7 @@ impl Store {
         client: &Client,
         paths: &[String],
         keep: Option<(&ForceRelease, bool)>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), Failure> {
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
         let writing = async {
@@ -136,6 +131,6 @@ impl Store {
             }
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };
-        self.link.call(OP, Does::Write, give_up, writing).await.map(drop)
+        self.link.send(call, Does::Write, writing).await.map(drop)
     }
 }

@@ -14,7 +14,8 @@
 //! Only nodes with the same epoch and base form a group, and the caller has checked its own (I2). A node with older ones may
 //! hold its token already, so its record is left as it is.
 
-use leasehold_core::{AcquireRequest, BootTime, LeaseName, Mode, Token};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{AcquireRequest, LeaseName, Mode, Token};
 
 use crate::conn::session::Session;
 use crate::core::{Found, Store};
@@ -42,15 +43,15 @@ impl Store {
         request: &AcquireRequest,
         entry: &Entry,
         mut line: Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(Line, Token), Failure> {
         if request.mode != Mode::Shared {
             return Ok((line, entry.token));
         }
         let (name, session, mine) = (&request.name, &*entry.session, entry.place);
-        // Each repeat follows another reader's progress, and `give_up` bounds them.
+        // Each repeat follows another reader's progress, and the call's deadline bounds them.
         loop {
-            let survey = self.survey(OP, name, (session, mine), line, give_up).await?;
+            let survey = self.survey(name, (session, mine), line, call).await?;
             let blocking = survey.blocking(mine);
             if blocking.decide(mine) != Decision::Granted || blocking.foreign.is_some() {
                 return Ok((survey.line, entry.token));
@@ -68,11 +69,11 @@ impl Store {
                 .collect();
             let is_settled = match founder.role() {
                 _ if own.role() == Role::Settled => return Ok((blocking, own.token)),
-                Role::Settled => self.rewrite(session, name, &[own], Some(founder), give_up).await?,
+                Role::Settled => self.rewrite(session, name, &[own], Some(founder), call).await?,
                 _ if !survey.is_complete => false,
                 _ if unsettled.len() == 1 => true,
                 _ => {
-                    self.start_group(session, name, &unsettled, founder, give_up).await?
+                    self.start_group(session, name, &unsettled, founder, call).await?
                         && unsettled.iter().take(WRITES_AT_ONCE).any(|node| node.place == mine)
                 }
             };
@@ -90,16 +91,16 @@ impl Store {
         name: &LeaseName,
         readers: &[&Found],
         founder: &Found,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<bool, Failure> {
         let (first, rest) = readers.split_at(readers.len().min(WRITES_AT_ONCE));
         // The others only get a new version, before the group exists: that fails writes which rest on an earlier read.
         for readers in rest.chunks(WRITES_AT_ONCE) {
-            if !self.rewrite(session, name, readers, None, give_up).await? {
+            if !self.rewrite(session, name, readers, None, call).await? {
                 return Ok(false);
             }
         }
-        self.rewrite(session, name, first, Some(founder), give_up).await
+        self.rewrite(session, name, first, Some(founder), call).await
     }
 
     /// Marks `readers` as holders before the name is kept; false if any has changed. Nothing else tells them from waiters then.
@@ -108,7 +109,7 @@ impl Store {
         session: &Session,
         name: &LeaseName,
         mut readers: Vec<Found>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<bool, Failure> {
         readers.retain(|it| !mark::is_holding(&it.record.info));
         for reader in &mut readers {
@@ -116,7 +117,7 @@ impl Store {
         }
         let readers: Vec<&Found> = readers.iter().collect();
         for readers in readers.chunks(WRITES_AT_ONCE) {
-            if !self.rewrite(session, name, readers, None, give_up).await? {
+            if !self.rewrite(session, name, readers, None, call).await? {
                 return Ok(false);
             }
         }
@@ -130,7 +131,7 @@ impl Store {
         name: &LeaseName,
         readers: &[&Found],
         founder: Option<&Found>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<bool, Failure> {
         let mut writes = Vec::new();
         for reader in readers {
@@ -154,7 +155,7 @@ impl Store {
             }
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };
-        match self.link.call(OP, Does::Write, give_up, writing).await {
+        match self.link.send(call, Does::Write, writing).await {
             Ok(_) => {
                 session.answered(sent);
                 Ok(true)

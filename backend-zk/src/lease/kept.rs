@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{BackendError, BootTime, ErrorKind, ForceRelease, LeaseName, Released, Token};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ErrorKind, ForceRelease, LeaseName, Released, Token};
 use zookeeper_client::{Client, CreateMode};
 
 use crate::SCHEME;
@@ -43,13 +44,12 @@ impl Store {
     /// [`Failure::NoNode`] when the place is gone; nothing was done.
     pub(crate) async fn keep(
         &self,
-        op: &'static str,
         name: &LeaseName,
         (place, token): (Place, Token),
         keep_for: Duration,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), Failure> {
-        let client = self.alone(op, keep_for, give_up).await?;
+        let client = self.alone(keep_for, call).await?;
         let kept = Kept { token, for_ms: millis(keep_for) }.to_text();
         let (held, path) = (self.path(name, place), format!("{}/{KEPT}", self.keys.dir(name)));
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
@@ -61,20 +61,19 @@ impl Store {
             }
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };
-        self.link.call(op, Does::Write, give_up, writing).await.map(drop)
+        self.link.send(call, Does::Write, writing).await.map(drop)
     }
 
     /// Frees a name that is kept after the grant with the request's token, or keeps it for the request's `keep_for` instead.
     pub(crate) async fn force_kept(
         &self,
-        op: &'static str,
         session: &Session,
         request: &ForceRelease,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Released, Failure> {
         let client = match request.keep_for.is_zero() {
             true => session.client()?,
-            false => self.alone(op, request.keep_for, give_up).await?,
+            false => self.alone(request.keep_for, call).await?,
         };
         let path = format!("{}/{KEPT}", self.keys.dir(&request.name));
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
@@ -100,7 +99,7 @@ impl Store {
             writer.commit().await?;
             Ok(Released::Released)
         };
-        self.link.call(op, Does::Write, give_up, forcing).await
+        self.link.send(call, Does::Write, forcing).await
     }
 
     /// Nothing was done: the servers keep nothing for so long.
@@ -116,28 +115,27 @@ impl Store {
     /// Writes down who ends the grant and why, before it is ended: a holder that finds it gone finds the note.
     pub(crate) async fn note(
         &self,
-        op: &'static str,
         client: &Client,
         request: &ForceRelease,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
         let (by, reason) = (request.by.clone(), request.reason.clone());
         let note = Note { token: request.token, by, reason }.to_text(SCHEME);
         let path = format!("{}/{NOTE}", self.keys.dir(&request.name));
-        let first = self.put_alone(op, client, &path, &note, give_up).await;
+        let first = self.put_alone(client, &path, &note, call).await;
         let put = match first {
             Err(Failure::NodeExists) => {
                 // That of an earlier one: its holder has had its time to read it.
                 let deleting = async { client.delete(&path, None).await };
-                match self.link.call(op, Does::Write, give_up, deleting).await {
-                    Ok(()) | Err(Failure::NoNode) => self.put_alone(op, client, &path, &note, give_up).await,
+                match self.link.send(call, Does::Write, deleting).await {
+                    Ok(()) | Err(Failure::NoNode) => self.put_alone(client, &path, &note, call).await,
                     Err(failure) => Err(failure),
                 }
             }
             other => other,
         };
         // A note ends nothing.
-        put.or_error(op)
+        put.or_error(call.op())
     }
 
     /// How long a note is there.
@@ -146,27 +144,21 @@ impl Store {
     }
 
     /// A session for one node, which nobody keeps alive.
-    pub(crate) async fn alone(
-        &self,
-        op: &'static str,
-        lives: Duration,
-        give_up: BootTime,
-    ) -> Result<Client, BackendError> {
+    pub(crate) async fn alone(&self, lives: Duration, call: Call<'_>) -> Result<Client, BackendError> {
         // Its node is written right after it was made, which the leader knows of.
         let timeout = lives.max(self.profile.ttl_min) + self.pool.slack().tick;
-        self.link.connect(op, Wanted { timeout, silence: None, is_detached: true }, give_up).await
+        self.link.connect(Wanted { timeout, silence: None, is_detached: true }, call).await
     }
 
     async fn put_alone(
         &self,
-        op: &'static str,
         client: &Client,
         path: &str,
         text: &str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), Failure> {
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
         let creating = async { client.create(path, text.as_bytes(), &ephemeral).await };
-        self.link.call(op, Does::Write, give_up, creating).await.map(drop)
+        self.link.send(call, Does::Write, creating).await.map(drop)
     }
 }

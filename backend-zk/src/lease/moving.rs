@@ -11,6 +11,7 @@
 //! * The name was released, or ran out, while it moved: the new node is deleted.
 //! * The process is gone in the middle: both sessions end by themselves.
 
+use leasehold_backend_common::call::Call;
 use leasehold_core::BootTime;
 use zookeeper_client::CreateMode;
 
@@ -38,17 +39,12 @@ impl Store {
     ///
     /// # Cancel safety
     /// As after an error. A node that nobody asks for again is deleted.
-    pub(crate) async fn relocate(
-        &self,
-        op: &'static str,
-        old: &Entry,
-        give_up: BootTime,
-    ) -> Result<Option<Moved>, Failure> {
-        let session = self.pool.join(&self.link, op, old.session.key, give_up).await?;
+    pub(crate) async fn relocate(&self, old: &Entry, call: Call<'_>) -> Result<Option<Moved>, Failure> {
+        let session = self.pool.join(&self.link, old.session.key, call).await?;
         let place = Place { session: session.id, ..old.place };
         let path = self.path(&old.name, place);
         let entry = Entry { path, place, session, ..old.clone() };
-        let Some(sent) = self.carry_over(op, old, &entry, give_up).await? else { return Ok(None) };
+        let Some(sent) = self.carry_over(old, &entry, call).await? else { return Ok(None) };
         if self.table.moved(old.place, &entry) {
             return Ok(Some(Moved { entry, sent }));
         }
@@ -59,24 +55,23 @@ impl Store {
     /// Makes the new node instead of the old one. Returns when it was asked for what proves it; none when neither is there.
     async fn carry_over(
         &self,
-        op: &'static str,
         old: &Entry,
         new: &Entry,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<BootTime>, Failure> {
         let session = &new.session;
         for _ in 0..LOOKS {
-            if let Some(found) = self.read(session, op, &old.name, old.place, give_up).await? {
+            if let Some(found) = self.read(session, &old.name, old.place, call).await? {
                 let sent = self.link.now();
                 // Its owner may be gone before it learns of the new node.
                 session.expect_strays(sent + (self.link.config.op_timeout + session.granted) * 2);
-                if self.replace(op, &old.path, new, found, give_up).await? {
+                if self.replace(&old.path, new, found, call).await? {
                     session.answered(sent);
                     return Ok(Some(sent));
                 }
             }
             // An earlier try moved it, perhaps.
-            let beat = session.beat(&self.link, &self.keys, op, give_up).await?;
+            let beat = session.beat(&self.link, &self.keys, call).await?;
             if beat.paths.contains(&new.path) {
                 return Ok(Some(beat.sent));
             }
@@ -87,11 +82,10 @@ impl Store {
     /// Deletes the old node and makes the new one, in one transaction; false when the old one is gone.
     pub(super) async fn replace(
         &self,
-        op: &'static str,
         old: &str,
         new: &Entry,
         found: Found,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<bool, Failure> {
         let version = found.version;
         let text = NodeRecord { granted: Some(found.zxid), ..found.record }.to_text();
@@ -104,7 +98,7 @@ impl Store {
             writer.add_create(&new.path, text.as_bytes(), &ephemeral)?;
             writer.commit().await.map_err(zookeeper_client::Error::from)
         };
-        match self.link.call(op, Does::Write, give_up, writing).await {
+        match self.link.send(call, Does::Write, writing).await {
             Ok(_) => Ok(true),
             Err(Failure::NoNode) => Ok(false),
             Err(failure) => Err(failure),

@@ -5,7 +5,6 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use leasehold_core::backend::Retry;
 
@@ -32,10 +31,10 @@ async fn delete(store: Weak<Store>, key: Key, path: String) {
     let mut retry = Retry::of_leftover();
     while let Some(store) = store.upgrade().filter(|store| !store.link.is_closed()) {
         let (link, tried) = (&store.link, store.link.now());
-        let give_up = link.give_up(Duration::MAX);
+        let call = link.begin(OP);
         // A waiter needs this session anyway.
-        let deleted = match store.pool.join(link, OP, key, give_up).await {
-            Ok(session) => store.delete(&session, OP, &path, give_up).await,
+        let deleted = match store.pool.join(link, key, call).await {
+            Ok(session) => store.delete(&session, &path, call).await,
             Err(error) => Err(error.into()),
         };
         let may_stand = match deleted {

@@ -3,7 +3,8 @@
 
 use std::collections::HashSet;
 
-use leasehold_core::{AcquireRequest, BackendError, BootTime, Inspection, LeaseName, Mode, Token};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{AcquireRequest, BackendError, Inspection, LeaseName, Mode, Token};
 
 use crate::conn::reads::{Get, Read};
 use crate::conn::session::Session;
@@ -45,20 +46,19 @@ impl Store {
     async fn read_all(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         listed: &[Place],
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Survey, Failure> {
         let gets = listed.iter().map(|place| Get::Data(self.path(name, *place)));
         let gets: Vec<Get> = gets.chain([Get::Children(self.keys.dir(name))]).collect();
-        let mut got = self.link.many(op, &session.client()?, &gets, Read::Local, give_up).await?;
+        let mut got = self.link.many(&session.client()?, &gets, Read::Local, call).await?;
         let line = Line::new(got.pop().unwrap_or_default().children);
         let present: HashSet<&Place> = line.places.iter().collect();
         let mut nodes = Vec::new();
         for (place, got) in listed.iter().zip(got) {
             if let Some((text, stat)) = got.data.filter(|_| present.contains(place)) {
-                nodes.push(Found::parse(op, *place, &text, &stat)?);
+                nodes.push(Found::parse(call.op(), *place, &text, &stat)?);
             }
         }
         Ok(Survey { is_complete: nodes.len() == listed.len(), nodes, line })
@@ -67,14 +67,13 @@ impl Store {
     /// Reads the nodes of `line`, until it has the record of every node ahead of `mine`.
     pub(crate) async fn survey(
         &self,
-        op: &'static str,
         name: &LeaseName,
         (session, mine): (&Session, Place),
         mut line: Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Survey, Failure> {
         loop {
-            let survey = self.read_all(session, op, name, &line.places, give_up).await?;
+            let survey = self.read_all(session, name, &line.places, call).await?;
             let Some(at) = survey.line.places.iter().position(|place| *place == mine) else {
                 return Ok(survey);
             };
@@ -89,29 +88,27 @@ impl Store {
     /// The part of `line` that can block `mine`: all of it, or for a shared request all but the readers.
     pub(crate) async fn blocking(
         &self,
-        op: &'static str,
         request: &AcquireRequest,
         (session, mine): (&Session, Place),
         line: Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Line, Failure> {
         if request.mode != Mode::Shared || line.places.first() == Some(&mine) {
             return Ok(line);
         }
-        Ok(self.survey(op, &request.name, (session, mine), line, give_up).await?.blocking(mine))
+        Ok(self.survey(&request.name, (session, mine), line, call).await?.blocking(mine))
     }
 
     /// The readers among `listed` that are ahead of its first writer, including nodes that were replaced since the listing.
     async fn leading_readers(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         mut listed: Vec<Place>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Vec<Found>, Failure> {
         while !listed.is_empty() {
-            let survey = self.read_all(session, op, name, &listed, give_up).await?;
+            let survey = self.read_all(session, name, &listed, call).await?;
             // A move keeps the sequence and the tag, and a conversion the sequence and the session.
             let is_listed = |new: &Place| {
                 listed.iter().any(|old| {
@@ -133,11 +130,10 @@ impl Store {
     pub(crate) async fn holders(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         (line, occupant): (&Line, &Occupant),
         sought: Option<Token>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Vec<Found>, Failure> {
         let (mut holders, rest) = match occupant {
             Occupant::Nobody => return Ok(Vec::new()),
@@ -145,7 +141,7 @@ impl Store {
             Occupant::Holder(first) => (vec![first.clone()], line.places.get(1..).unwrap_or_default()),
             Occupant::Kept(..) => (Vec::new(), &line.places[..]),
         };
-        let mut readers = self.leading_readers(session, op, name, rest.to_vec(), give_up).await?;
+        let mut readers = self.leading_readers(session, name, rest.to_vec(), call).await?;
         if let Occupant::Kept(_, last) = occupant {
             // A kept name admits no new readers, but earlier ones still hold it. A waiter's token is above the last grant's.
             readers.retain(|it| {
@@ -167,12 +163,11 @@ impl Store {
     pub(crate) async fn inspection(
         &self,
         session: &Session,
-        op: &'static str,
         name: &LeaseName,
         (line, occupant): (&Line, &Occupant),
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Inspection, BackendError> {
-        let holders = self.holders(session, op, name, (line, occupant), None, give_up).await.or_error(op)?;
+        let holders = self.holders(session, name, (line, occupant), None, call).await.or_error(call.op())?;
         Ok(shown(name.clone(), line, occupant, &holders))
     }
 }

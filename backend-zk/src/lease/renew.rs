@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::renewals::{Answer, in_order};
 use leasehold_core::{BootTime, ErrorKind, LostCause, RenewAnswer, Renewal};
 
@@ -44,7 +45,7 @@ impl Store {
             return renewals.iter().map(|r| Err(error.clone().with_name(&r.claim.name))).collect();
         }
         let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
-        let give_up = self.link.give_up(shortest);
+        let call = self.link.begin_within(OP, shortest);
         let mut shared: BTreeMap<i64, Vec<(usize, Entry)>> = BTreeMap::new();
         let mut single = Vec::new();
         for (at, renewal) in renewals.iter().enumerate() {
@@ -55,9 +56,9 @@ impl Store {
                 _ => single.push(at),
             }
         }
-        let sessions = shared.into_values().map(|held| self.renew_session(renewals, held, give_up));
+        let sessions = shared.into_values().map(|held| self.renew_session(renewals, held, call));
         let singles =
-            single.into_iter().map(|at| async move { (at, self.not_held(&renewals[at], give_up).await) });
+            single.into_iter().map(|at| async move { (at, self.not_held(&renewals[at], call).await) });
         let (sessions, singles) = futures_util::future::join(join_all(sessions), join_all(singles)).await;
         in_order(SCHEME, renewals, sessions.into_iter().flatten().chain(singles).collect())
     }
@@ -67,23 +68,23 @@ impl Store {
         &self,
         renewals: &[Renewal],
         held: Vec<(usize, Entry)>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Vec<(usize, Answer)> {
         let Some((_, first)) = held.first() else { return Vec::new() };
         let session = Arc::clone(&first.session);
         if session.is_retired() {
             let moving = held.into_iter().map(|(at, entry)| async move {
-                (at, self.renew_elsewhere(&renewals[at], &entry, give_up).await)
+                (at, self.renew_elsewhere(&renewals[at], &entry, call).await)
             });
             return join_all(moving).await;
         }
         let asked = self.link.now();
-        let beat = match self.beat_for(&session, &held, give_up).await {
+        let beat = match self.beat_for(&session, &held, call).await {
             Ok(beat) => beat,
             Err(Failure::SessionOver) => {
                 let told = held
                     .into_iter()
-                    .map(|(at, entry)| async move { (at, self.off_session(&entry, give_up).await) });
+                    .map(|(at, entry)| async move { (at, self.off_session(&entry, call).await) });
                 return join_all(told).await;
             }
             Err(failure) => {
@@ -104,19 +105,19 @@ impl Store {
                     beat.paths.contains(&entry.path) || leasehold_core::mutant!(ZkBeatProvesTheNode);
                 // The node may have moved to another session while the heartbeat waited for a connection.
                 if !is_there && entry.session.is_retired() {
-                    return (at, self.renew_elsewhere(asked, &entry, give_up).await);
+                    return (at, self.renew_elsewhere(asked, &entry, call).await);
                 }
                 if !is_there {
                     self.table.remove(entry.place);
-                    return (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, give_up).await));
+                    return (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, call).await));
                 }
                 if let Some(answer) = self.extend(asked, &entry, beat.sent) {
                     return (at, answer);
                 }
                 if entry.session.is_retired() {
-                    return (at, self.renew_elsewhere(asked, &entry, give_up).await);
+                    return (at, self.renew_elsewhere(asked, &entry, call).await);
                 }
-                (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, give_up).await))
+                (at, Ok(self.lost(&entry, LostCause::ExpiredInStore, call).await))
             }
         };
         join_all(held.into_iter().map(one)).await
@@ -127,12 +128,12 @@ impl Store {
         &self,
         session: &Arc<Session>,
         held: &[(usize, Entry)],
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
         let asked = self.link.now();
         if held.len().max(session.nodes()) >= MANY {
             let since = asked.before(session.granted / YOUNG);
-            let beat = session.beat_since(since, &self.link, &self.keys, OP, give_up).await?;
+            let beat = session.beat_since(since, &self.link, &self.keys, call).await?;
             let until = beat.sent + session.granted;
             // An earlier one has to prove each node, and to move each end.
             let renews = |entry: &Entry| entry.expires < until && beat.paths.contains(&entry.path);
@@ -140,7 +141,7 @@ impl Store {
                 return Ok(beat);
             }
         }
-        session.beat(&self.link, &self.keys, OP, give_up).await
+        session.beat(&self.link, &self.keys, call).await
     }
 
     /// The answer for a name whose node was there after `sent`; none when its own time is over, or its session is retired.
@@ -158,13 +159,13 @@ impl Store {
     }
 
     /// Renews a name whose session is to end, on another one.
-    async fn renew_elsewhere(&self, asked: &Renewal, entry: &Entry, give_up: BootTime) -> Answer {
-        match self.relocate(OP, entry, give_up).await {
+    async fn renew_elsewhere(&self, asked: &Renewal, entry: &Entry, call: Call<'_>) -> Answer {
+        match self.relocate(entry, call).await {
             Ok(Some(moved)) => match self.extend(asked, &moved.entry, moved.sent) {
                 Some(answer) => answer,
-                None => Ok(self.lost(entry, LostCause::ExpiredInStore, give_up).await),
+                None => Ok(self.lost(entry, LostCause::ExpiredInStore, call).await),
             },
-            Ok(None) => self.off_session(entry, give_up).await,
+            Ok(None) => self.off_session(entry, call).await,
             Err(failure) => match entry.session.shortened().filter(|_| !self.has_moved(entry)) {
                 // The node stays until its release or its deadline, while the holder stops.
                 Some(timeout) => Ok(RenewAnswer::Lost(LostCause::StoreForgot {
@@ -178,14 +179,14 @@ impl Store {
     }
 
     /// The answer for a node that its session no longer has. The sweeper may have moved it to another session meanwhile.
-    async fn off_session(&self, entry: &Entry, give_up: BootTime) -> Answer {
+    async fn off_session(&self, entry: &Entry, call: Call<'_>) -> Answer {
         if self.has_moved(entry) {
             let error =
                 ERRORS.refused(OP, ErrorKind::Unavailable, "the lease moved to another session meanwhile");
             return Err(error.with_unknown_effect());
         }
         self.table.remove(entry.place);
-        Ok(self.lost(entry, LostCause::SessionEnded, give_up).await)
+        Ok(self.lost(entry, LostCause::SessionEnded, call).await)
     }
 
     /// Whether a grant is on another session by now: whoever asks again finds it there.
@@ -194,25 +195,25 @@ impl Store {
         found.is_some_and(|found| found.kind == Kind::Held && found.session.id != entry.session.id)
     }
 
-    async fn lost(&self, entry: &Entry, otherwise: LostCause, give_up: BootTime) -> RenewAnswer {
+    async fn lost(&self, entry: &Entry, otherwise: LostCause, call: Call<'_>) -> RenewAnswer {
         // It is known already; the words may not take long.
-        let soon = give_up.min(self.link.now() + WORDS_WITHIN);
+        let soon = self.link.until(OP, call.first_deadline().min(self.link.now() + WORDS_WITHIN));
         let whose = (entry.place.tag, Some(entry.token));
-        RenewAnswer::Lost(self.cause(OP, &entry.name, whose, otherwise, soon).await)
+        RenewAnswer::Lost(self.cause(&entry.name, whose, otherwise, soon).await)
     }
 
     /// A renewal of what is not held here.
-    async fn not_held(&self, renewal: &Renewal, give_up: BootTime) -> Answer {
+    async fn not_held(&self, renewal: &Renewal, call: Call<'_>) -> Answer {
         let (name, tag) = (&renewal.claim.name, Tag::of(&renewal.claim.owner));
-        let session = self.pool.control(&self.link, OP, give_up).await?;
-        let line = self.line(&session, OP, name, Read::Synced, give_up).await.or_error(OP)?;
+        let session = self.pool.control(&self.link, call).await?;
+        let line = self.line(&session, name, Read::Synced, call).await.or_error(OP)?;
         let is_ours = |session: i64| self.pool.sessions().iter().any(|ours| ours.id == session);
         if line.holder().is_some_and(|holder| holder.tag == tag && !is_ours(holder.session)) {
             let message = "this owner holds the name on a session of another client, which alone renews it";
             return Err(ERRORS.refused(OP, ErrorKind::Unsupported, message));
         }
         let otherwise = LostCause::ExpiredInStore;
-        Ok(RenewAnswer::Lost(self.cause(OP, name, (tag, renewal.claim.token), otherwise, give_up).await))
+        Ok(RenewAnswer::Lost(self.cause(name, (tag, renewal.claim.token), otherwise, call).await))
     }
 }
 

@@ -86,15 +86,15 @@ async fn end(store: Weak<Store>, entry: Entry) {
         // A store that is closed has ended its sessions.
         let Some(store) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
         let (link, session) = (&store.link, &entry.session);
-        let give_up = link.give_up(session.granted);
+        let call = link.begin_within(OP, session.granted);
         let ended_at = link.now().max(entry.expires).max(entry.keep_until);
         let last = *last.get_or_insert(ended_at + session.granted / 2);
         if !store.keeps_ends.load(Ordering::Relaxed) {
             let keep_for = entry.keep_until.since(link.now());
             let ended = if keep_for.is_zero() {
-                store.delete(session, OP, &entry.path, give_up).await
+                store.delete(session, &entry.path, call).await
             } else {
-                store.keep(OP, &entry.name, (entry.place, entry.token), keep_for, give_up).await
+                store.keep(&entry.name, (entry.place, entry.token), keep_for, call).await
             };
             match ended {
                 Ok(()) | Err(Failure::NoNode) => return store.table.remove(entry.place),
@@ -129,7 +129,7 @@ pub(crate) async fn mend(store: Weak<Store>, link: Arc<Link>) {
         let doubted = silent(&link, store.pool.sessions(), limit / 4).await;
         let wanted = Wanted { timeout: limit, silence: None, is_detached: false };
         // Where the servers give no session either, it is not this one's fault. Whoever asks next rings again.
-        if doubted.is_empty() || link.connect(OP, wanted, link.give_up(limit)).await.is_err() {
+        if doubted.is_empty() || link.connect(wanted, link.begin(OP)).await.is_err() {
             continue;
         }
         // After an outage the client waits for a while before it tries again.
@@ -164,15 +164,15 @@ pub(crate) async fn retire(store: &Arc<Store>, session: &Arc<Session>) {
     let last = link.now() + session.granted;
     let mut left = store.table.wanted_on(session);
     while !left.is_empty() && link.now() < last && !link.is_closed() {
-        let give_up = link.give_up(session.granted).min(last);
+        let call = link.begin_within(OP, session.granted.min(last.since(link.now())));
         let moving = futures_util::stream::iter(left)
-            .map(|entry| async move { store.relocate(OP, &entry, give_up).await.is_err().then_some(entry) });
+            .map(|entry| async move { store.relocate(&entry, call).await.is_err().then_some(entry) });
         left = moving.buffer_unordered(MOVES_AT_ONCE).filter_map(ready).collect().await;
         if !left.is_empty() && !slept_until(&link.context, link.now() + MOVE_PAUSE).await {
             return;
         }
     }
-    session.close(link, link.give_up(Duration::MAX)).await;
+    session.close(link, link.now() + link.config.op_timeout).await;
 }
 
 /// Looks through the nodes of all sessions that may have some nobody knows.
@@ -180,8 +180,8 @@ async fn search(store: Weak<Store>) {
     let Some(store) = store.upgrade() else { return };
     let now = store.link.now();
     for session in store.pool.sessions().into_iter().filter(|session| session.strays_until() > now) {
-        let give_up = store.link.give_up(session.granted);
-        if let Ok(beat) = session.beat(&store.link, &store.keys, OP, give_up).await {
+        let call = store.link.begin_within(OP, session.granted);
+        if let Ok(beat) = session.beat(&store.link, &store.keys, call).await {
             store.find_strays(&session, &beat);
         }
     }
@@ -198,7 +198,7 @@ fn close_idle(store: &Arc<Store>, context: &BackendContext) {
         let store = Arc::clone(store);
         drop(context.io().spawn(async move {
             // An attempt that was just joining it finds it over, and asks for another one.
-            let give_up = store.link.give_up(Duration::MAX);
+            let give_up = store.link.now() + store.link.config.op_timeout;
             session.close(&store.link, give_up).await;
         }));
     }

@@ -19,7 +19,8 @@
 //!   `leasehold epoch raise`.
 
 use futures_util::future::join_all;
-use leasehold_core::{BackendError, BootTime, ErrorKind, Token};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ErrorKind, Token};
 use zookeeper_client::{CreateMode, Stat};
 
 use crate::SCHEME;
@@ -35,21 +36,22 @@ const TRIES_MAX: usize = 8;
 
 impl Store {
     /// Epoch and base.
-    pub(crate) async fn known(&self, op: &'static str, give_up: BootTime) -> Result<Known, BackendError> {
+    pub(crate) async fn known(&self, call: Call<'_>) -> Result<Known, BackendError> {
         // That a store is sealed is not remembered: it may have been opened.
         match self.tokens.kept().filter(|known| !known.meta.is_sealed()) {
             Some(known) => Ok(known),
-            None => self.read_meta(op, give_up).await,
+            None => self.read_meta(call).await,
         }
     }
 
-    async fn read_meta(&self, op: &'static str, give_up: BootTime) -> Result<Known, BackendError> {
+    async fn read_meta(&self, call: Call<'_>) -> Result<Known, BackendError> {
+        let op = call.op();
         for _ in 0..TRIES_MAX {
-            let session = self.pool.control(&self.link, op, give_up).await?;
+            let session = self.pool.control(&self.link, call).await?;
             let client = session.client().or_error(op)?;
             let path = self.keys.meta();
             // A server may lag behind what another one has answered.
-            let read = self.link.data(op, &client, &path, Read::Synced, give_up).await.or_error(op);
+            let read = self.link.data(&client, &path, Read::Synced, call).await.or_error(op);
             if let Some((text, stat)) =
                 read.map_err(|error| lacking(error, op, &format!("read {path} (r)")))?
             {
@@ -68,7 +70,7 @@ impl Store {
                     version: 0,
                 });
             }
-            self.prepare(op, give_up).await?;
+            self.prepare(call).await?;
         }
         Err(ERRORS.busy(op))
     }
@@ -80,45 +82,44 @@ impl Store {
     /// In another ensemble: [`ErrorKind::ConfigInvalid`].
     pub(crate) async fn outdated(
         &self,
-        op: &'static str,
         used: Known,
         seen: Option<&Stat>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
         let is_another_node = seen.is_some_and(|seen| seen.ctime != used.ctime);
-        if !is_another_node || !self.servers_disagree(op, give_up).await {
+        if !is_another_node || !self.servers_disagree(call).await {
             self.tokens.doubt();
-            return self.read_meta(op, give_up).await.map(drop);
+            return self.read_meta(call).await.map(drop);
         }
         let message = "the store's endpoints belong to two ensembles of ZooKeeper, so a name could have two holders; \
              nothing was granted. List the servers of one ensemble only";
-        Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
+        Err(ERRORS.refused(call.op(), ErrorKind::ConfigInvalid, message))
     }
 
     /// Whether the endpoints have different `meta` nodes. Otherwise the node was deleted and created again.
-    async fn servers_disagree(&self, op: &'static str, give_up: BootTime) -> bool {
+    async fn servers_disagree(&self, call: Call<'_>) -> bool {
         let (link, path) = (&self.link, self.keys.meta());
         if link.endpoints.len() < 2 {
             return false;
         }
         // A silent server must leave time for the rest of the call.
         let now = link.now();
-        let give_up = now + give_up.since(now) / 2;
+        let call = link.until(call.op(), now + call.first_deadline().since(now) / 2);
         let wanted = Wanted { timeout: link.config.op_timeout, silence: None, is_detached: false };
         let path = &path;
         let created = link.endpoints.iter().map(|endpoint| async move {
-            let client = link.connect_to(endpoint, wanted, give_up).await?;
+            let client = link.connect_to(endpoint, wanted, call).await?;
             let reading = Read::Synced.send(&client, path, || client.check_stat(path));
-            Some(link.call(op, Does::Read, give_up, reading).await.ok()?.flatten()?.ctime)
+            Some(link.send(call, Does::Read, reading).await.ok()?.flatten()?.ctime)
         });
         let created: Vec<i64> = join_all(created).await.into_iter().flatten().collect();
         created.windows(2).any(|pair| pair[0] != pair[1])
     }
 
     /// Makes what is missing of the store's own nodes.
-    pub(crate) async fn prepare(&self, op: &'static str, give_up: BootTime) -> Result<(), BackendError> {
-        let session = self.pool.control(&self.link, op, give_up).await?;
-        let client = session.client().or_error(op)?;
+    pub(crate) async fn prepare(&self, call: Call<'_>) -> Result<(), BackendError> {
+        let session = self.pool.control(&self.link, call).await?;
+        let client = session.client().or_error(call.op())?;
         let persistent = CreateMode::Persistent.with_acls(self.link.acls());
         let probe = format!("{}/clock.{:016x}-", self.keys.leases(), session.id);
         let making = async {
@@ -135,29 +136,29 @@ impl Store {
                 Err(error) => Err(error),
             }
         };
-        self.link.call(op, Does::Write, give_up, making).await.or_error(op)
+        self.link.send(call, Does::Write, making).await.or_error(call.op())
     }
 
     /// Reads epoch and base, and writes what `change` makes of them and of a zxid that is not above the present one.
     pub(crate) async fn lift(
         &self,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
         change: impl Fn(Meta, u64) -> Option<Meta>,
     ) -> Result<Meta, BackendError> {
+        let op = call.op();
         for _ in 0..TRIES_MAX {
-            let known = self.read_meta(op, give_up).await?;
+            let known = self.read_meta(call).await?;
             let zxid = u64::try_from(known.mzxid).unwrap_or(0);
             let lifted = change(known.meta, zxid).ok_or_else(|| ERRORS.exhausted(op))?;
             if lifted == known.meta {
                 return Ok(lifted);
             }
-            let session = self.pool.control(&self.link, op, give_up).await?;
+            let session = self.pool.control(&self.link, call).await?;
             let client = session.client().or_error(op)?;
             self.tokens.doubt();
             let (path, text) = (self.keys.meta(), lifted.to_text(SCHEME));
             let writing = async { client.set_data(&path, text.as_bytes(), Some(known.version)).await };
-            match self.link.call(op, Does::Write, give_up, writing).await {
+            match self.link.send(call, Does::Write, writing).await {
                 Ok(_) => return Ok(lifted),
                 Err(Failure::BadVersion | Failure::NoNode) => {}
                 Err(failure) => return Err(failure.into_error(op)),

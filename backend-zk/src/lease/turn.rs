@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::validate;
 use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant, Mode};
 use zookeeper_client::{MultiReadResult, Stat};
@@ -26,12 +27,12 @@ impl Store {
         &self,
         request: &AcquireRequest,
         entry: &Entry,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         validate::reacquire(SCHEME, request, entry.token)?;
         let session = &entry.session;
         if session.is_retired() {
-            return self.elsewhere(entry, give_up).await;
+            return self.elsewhere(entry, call).await;
         }
         if millis(request.store_ttl) > millis(session.granted) {
             let message = format!(
@@ -41,7 +42,7 @@ impl Store {
             );
             return Err(ERRORS.refused(OP, ErrorKind::Unsupported, message));
         }
-        match session.beat(&self.link, &self.keys, OP, give_up).await {
+        match session.beat(&self.link, &self.keys, call).await {
             Ok(beat) if beat.paths.contains(&entry.path) => {
                 let grant = granted(request, entry, beat.sent);
                 if self.table.renewed(entry.place, grant.anchor + grant.ttl) {
@@ -59,8 +60,8 @@ impl Store {
     }
 
     /// The session of this owner's node is to end: from the beginning, on another one.
-    async fn elsewhere(&self, entry: &Entry, give_up: BootTime) -> Result<Tried, BackendError> {
-        if self.relocate(OP, entry, give_up).await.or_error(OP)?.is_none() {
+    async fn elsewhere(&self, entry: &Entry, call: Call<'_>) -> Result<Tried, BackendError> {
+        if self.relocate(entry, call).await.or_error(OP)?.is_none() {
             self.table.remove(entry.place);
         }
         Ok(Tried::Again)
@@ -71,16 +72,16 @@ impl Store {
         self: &Arc<Self>,
         request: &AcquireRequest,
         entry: &Entry,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let (session, name, place) = (&entry.session, &request.name, entry.place);
         if session.is_retired() {
-            return self.elsewhere(entry, give_up).await;
+            return self.elsewhere(entry, call).await;
         }
         // Read first: a write proves the session only for nodes that are seen after it (I3).
         let anchor = session.anchor();
         let reading = async {
-            let (mut line, meta, own) = self.line_and_meta(entry, request.mode, give_up).await?;
+            let (mut line, meta, own) = self.line_and_meta(entry, request.mode, call).await?;
             let is_current = meta.as_ref().is_some_and(|stat| stat.mzxid == entry.meta_zxid);
             // An outdated reader settles nobody (I2), and `hold` rejects it in its turn.
             let admitted = match own.filter(|own| own.role() == Role::Settled) {
@@ -89,8 +90,8 @@ impl Store {
                     line.places.retain(|other| *other == place);
                     (line, own.token)
                 }
-                _ if is_current => self.admit(request, entry, line, give_up).await?,
-                _ => (self.blocking(OP, request, (session, place), line, give_up).await?, entry.token),
+                _ if is_current => self.admit(request, entry, line, call).await?,
+                _ => (self.blocking(request, (session, place), line, call).await?, entry.token),
             };
             Ok((admitted, meta, is_current))
         };
@@ -105,7 +106,7 @@ impl Store {
             Decision::Behind { ahead, .. } => {
                 let mut before = line.clone();
                 before.places.retain(|other| *other != place);
-                let occupant = self.occupant(session, OP, name, &before, give_up).await;
+                let occupant = self.occupant(session, name, &before, call).await;
                 let mut contention = match occupant.or_error(OP)? {
                     Occupant::Nobody => return Ok(Tried::Freed),
                     occupant => occupant.contention(),
@@ -114,15 +115,15 @@ impl Store {
                 Ok(Tried::Held(contention))
             }
             Decision::Granted if line.foreign.is_some() => {
-                let failed = self.occupant(session, OP, name, &line, give_up).await.err();
+                let failed = self.occupant(session, name, &line, call).await.err();
                 Err(failed.map_or_else(|| ERRORS.busy(OP), |failure| failure.into_error(OP)))
             }
             Decision::Granted
                 if !is_current || self.link.now().since(anchor) < session.granted / RECENT_DIVISOR =>
             {
-                self.hold(request, entry, (anchor, meta), give_up).await
+                self.hold(request, entry, (anchor, meta), call).await
             }
-            Decision::Granted => self.take_turn(request, entry, give_up).await,
+            Decision::Granted => self.take_turn(request, entry, call).await,
         }
     }
 
@@ -140,7 +141,7 @@ impl Store {
         &self,
         entry: &Entry,
         mode: Mode,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(Line, Option<Stat>, Option<Found>), Failure> {
         let client = entry.session.client()?;
         let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
@@ -155,7 +156,7 @@ impl Store {
             let own = (looks.len() > 2).then(|| looks.remove(2));
             around(looks).map(|(children, meta)| (Line::new(children), meta, own))
         };
-        match self.link.call(OP, Does::Read, give_up, reading).await {
+        match self.link.send(call, Does::Read, reading).await {
             Ok((line, meta, Some(MultiReadResult::Data { data, stat }))) => {
                 Ok((line, meta, Some(Found::parse(OP, entry.place, &data, &stat)?)))
             }
@@ -171,20 +172,20 @@ impl Store {
         self: &Arc<Self>,
         request: &AcquireRequest,
         entry: &Entry,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let (session, place) = (&entry.session, entry.place);
         let client = session.client().or_error(OP)?;
         let meta = self.keys.meta();
-        let beating = session.beat(&self.link, &self.keys, OP, give_up);
-        let stat = async { self.link.call(OP, Does::Read, give_up, client.check_stat(&meta)).await };
+        let beating = session.beat(&self.link, &self.keys, call);
+        let stat = async { self.link.send(call, Does::Read, client.check_stat(&meta)).await };
         let beat = beating.await.map_err(|failure| self.waiter_error(entry, failure))?;
         if !beat.paths.contains(&entry.path) {
             self.table.remove(place);
             return Ok(Tried::Again);
         }
         let stat = stat.await.or_error(OP)?;
-        self.hold(request, entry, (beat.sent, stat), give_up).await
+        self.hold(request, entry, (beat.sent, stat), call).await
     }
 
     /// Grants the first place. The queue and `meta` were read after the answered write that was sent at `anchor`.
@@ -193,7 +194,7 @@ impl Store {
         request: &AcquireRequest,
         entry: &Entry,
         (anchor, stat): (BootTime, Option<Stat>),
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let place = entry.place;
         if stat.is_none_or(|stat| stat.mzxid != entry.meta_zxid) {
@@ -203,7 +204,7 @@ impl Store {
         }
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
             self.table.end_now(place, self.link.now());
-            self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
+            self.lift(call, |meta, zxid| meta.raised(zxid, floor)).await?;
             return Err(ERRORS.busy(OP));
         }
         let grant = granted(request, entry, anchor);
@@ -219,9 +220,9 @@ impl Store {
         request: &AcquireRequest,
         session: &Arc<Session>,
         old: Place,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
-        let found = self.read(session, OP, &request.name, old, give_up).await;
+        let found = self.read(session, &request.name, old, call).await;
         let Some(found) = found.or_error(OP)? else { return Ok(Tried::Again) };
         let mut grant = Grant::of(request, found.token);
         (grant.anchor, grant.ttl) = (self.link.now(), session.granted);

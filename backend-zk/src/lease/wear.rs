@@ -3,7 +3,8 @@
 //! The counter stops at 2³¹ - 1, and from there all nodes have the same number. No node that close to the end holds or waits. The
 //! queue therefore drains, and the empty directory is deleted, which resets the counter.
 
-use leasehold_core::{BackendError, BootTime, LeaseName};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, LeaseName};
 
 use crate::conn::session::Session;
 use crate::core::Store;
@@ -25,20 +26,19 @@ impl Store {
     /// Deletes the directory if `line` shows no holder and no waiter in it.
     pub(crate) async fn renew_directory(
         &self,
-        op: &'static str,
         session: &Session,
         name: &LeaseName,
         line: &Line,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
         if !line.is_free() {
             return Ok(());
         }
         let dir = self.keys.dir(name);
         for path in [format!("{dir}/{NOTE}"), dir] {
-            match self.delete(session, op, &path, give_up).await {
+            match self.delete(session, &path, call).await {
                 Ok(()) | Err(Failure::NoNode | Failure::NotEmpty) => {}
-                Err(failure) => return Err(failure.into_error(op)),
+                Err(failure) => return Err(failure.into_error(call.op())),
             }
         }
         Ok(())

@@ -115,10 +115,10 @@ impl ZkWaiter {
         }
         (self.place, self.line) = self.store.queue(OP, &self.request).await?.unzip();
         if let Some((entry, line)) = self.store.table.entry(tag, name).zip(self.line.take()) {
-            let (own, give_up) =
-                ((&*entry.session, entry.place), self.store.link.give_up(entry.session.granted));
+            let (own, call) =
+                ((&*entry.session, entry.place), self.store.link.begin_within(OP, entry.session.granted));
             // After a failure, the first wait lists the queue again.
-            self.line = self.store.blocking(OP, &self.request, own, line, give_up).await.ok();
+            self.line = self.store.blocking(&self.request, own, line, call).await.ok();
         }
         Ok(if self.place.is_some() { Stand::Queued } else { Stand::Polling })
     }
@@ -154,14 +154,12 @@ impl ZkWaiter {
             // It may have moved to another session.
             self.place = entry.as_ref().map(|entry| entry.place);
             let Some(entry) = entry else { return Ok(()) };
-            let give_up = self.store.link.give_up(entry.session.granted);
+            let call = self.store.link.begin_within(OP, entry.session.granted);
             let line = match self.line.take() {
                 Some(line) => line,
                 None => {
-                    let line = self.store.line(&entry.session, OP, name, Read::Local, give_up).await?;
-                    self.store
-                        .blocking(OP, &self.request, (&entry.session, entry.place), line, give_up)
-                        .await?
+                    let line = self.store.line(&entry.session, name, Read::Local, call).await?;
+                    self.store.blocking(&self.request, (&entry.session, entry.place), line, call).await?
                 }
             };
             let Decision::Behind { before, .. } = line.decide(entry.place) else {
@@ -172,7 +170,7 @@ impl ZkWaiter {
             let path = format!("{}/{before}", self.store.keys.dir(name));
             // A watch of its children signals only its deletion, and not that a reader has settled.
             let asking = async { client.list_and_watch_children(&path).await };
-            match self.store.link.call(OP, Does::Read, give_up, asking).await {
+            match self.store.link.send(call, Does::Read, asking).await {
                 Ok((_, watcher)) => self.watching = Some(Box::pin(async { drop(watcher.changed().await) })),
                 Err(Failure::NoNode) => {}
                 Err(failure) => return Err(failure),
@@ -192,7 +190,7 @@ fn watch_own(store: Arc<Store>, entry: &Entry) -> Watch {
         link.context.sleep(OWN_WATCH_AFTER).await;
         let Some(Ok(client)) = session.upgrade().map(|session| session.client()) else { return };
         let asking = async move { client.check_and_watch_stat(&path).await };
-        if let Ok((Some(_), watcher)) = link.call(OP, Does::Read, link.give_up(Duration::MAX), asking).await {
+        if let Ok((Some(_), watcher)) = link.send(link.begin(OP), Does::Read, asking).await {
             watcher.changed().await;
         }
     })
@@ -246,10 +244,8 @@ impl Waiter for ZkWaiter {
         let store = &self.store;
         // This does not wake the sweeper. Dropping the waiter does, if the delete fails or is cancelled.
         store.table.mark(entry.place, Kind::Ended, entry.keep_until);
-        let give_up = store.link.give_up(entry.session.granted);
-        if let Ok(()) | Err(Failure::NoNode) =
-            store.delete(&entry.session, "leave", &entry.path, give_up).await
-        {
+        let call = store.link.begin_within("leave", entry.session.granted);
+        if let Ok(()) | Err(Failure::NoNode) = store.delete(&entry.session, &entry.path, call).await {
             store.table.remove(entry.place);
         }
     }

@@ -6,7 +6,6 @@
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use leasehold_core::{BackendError, Inspection, LeaseName, Watcher, async_trait};
@@ -63,13 +62,13 @@ impl ZkWatcher {
 }
 
 async fn add_watch(store: Arc<Store>, path: &str) -> Result<PersistentWatcher, BackendError> {
-    let give_up = store.link.give_up(Duration::MAX);
-    let session = store.pool.control(&store.link, OP, give_up).await?;
+    let call = store.link.begin(OP);
+    let session = store.pool.control(&store.link, call).await?;
     let client = session.client().or_error(OP)?;
     // Whoever is before us has a time limit too.
     let _changing = store.watch_changes.lock().await;
     let adding = async { client.watch(path, AddWatchMode::PersistentRecursive).await };
-    store.link.call(OP, Does::Read, give_up, adding).await.or_error(OP)
+    store.link.send(call, Does::Read, adding).await.or_error(OP)
 }
 
 /// Passes on the deletes in `dirs`, until the watcher is dropped or the connection ends.
