@@ -54,7 +54,7 @@ pub(crate) fn end_us(start: BootTime, d: Duration) -> i64 {
 }
 
 /// A statement without its comments and its layout. None of them has `--` in a literal.
-fn bare(sql: &str) -> String {
+pub(super) fn bare(sql: &str) -> String {
     let lines = sql.lines().map(|line| line.split("--").next().unwrap_or_default());
     lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
@@ -149,6 +149,12 @@ fn proposed_us(request: &AcquireRequest) -> Option<i64> {
 pub(super) fn wall_ms() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_millis()).unwrap_or(0)
+}
+
+/// As in `sql/acquire.sql`, a wall clock that no token can hold counts as 1970.
+pub(super) fn token_time_us() -> u64 {
+    let us = wall_ms().unsigned_abs().saturating_mul(1_000);
+    if us < Token::NATIVE_MAX { us } else { 0 }
 }
 
 /// A statement with room for its arguments.

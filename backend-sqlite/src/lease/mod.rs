@@ -2,6 +2,7 @@
 
 pub(crate) mod calls;
 mod convert;
+mod group;
 mod readers;
 pub(crate) mod record;
 mod shared;

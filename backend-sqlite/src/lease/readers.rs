@@ -7,7 +7,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_core::{BootTime, ForceRelease, HolderInfo, LostCause, OwnerId, ReaderList, Record};
+use leasehold_core::{
+    AcquireRequest, BootTime, ForceRelease, HolderInfo, LostCause, OwnerId, ReaderList, Record,
+};
 use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -76,6 +78,26 @@ impl StoredReaders {
             reader.expires_us.insert(clock_id.to_owned(), expires_us);
             self.readers.push(reader);
         }
+    }
+
+    /// Whether storing `list` would change nothing: there is no reader to drop or to date, and no note that could expire.
+    pub(crate) fn is_current(&self, list: &ReaderList, clock_id: &str) -> bool {
+        let stored = self.readers.iter().map(|it| it.expires_us.get(clock_id).copied());
+        self.revoked.is_empty()
+            && stored.eq(list.readers.iter().map(|it| Some(it.expires.as_nanos().div_ceil(1_000))))
+    }
+
+    /// The JSON of a reader whose TTL begins `now`.
+    pub(crate) fn entry(request: &AcquireRequest, clock_id: &str, now: BootTime, acquired_ms: u64) -> String {
+        let expires_us = (now + request.store_ttl).as_nanos().div_ceil(1_000);
+        let reader = Reader {
+            owner: request.owner.to_hex(),
+            acquired_ms,
+            info: request.holder_info.to_json(),
+            ttl_us: expires_us.saturating_sub(now.as_micros()),
+            expires_us: BTreeMap::from([(clock_id.to_owned(), expires_us)]),
+        };
+        serde_json::to_string(&reader).unwrap_or_default()
     }
 
     pub(crate) fn is_group(&self, owner: OwnerId) -> bool {

@@ -1,4 +1,5 @@
-//! The calls of readers. Each is one transaction, which reads the rows, lets [`ReaderList`] decide, and writes them.
+//! The calls of readers. Unless [one statement](super::group) will do, each is a transaction, which reads the rows, lets
+//! [`ReaderList`] decide, and writes them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,7 @@ use sqlx::sqlite::SqliteRow;
 use crate::conn::line::{Checkout, Driver, SerialConnection};
 use crate::core::{File, Store};
 use crate::error::{is_busy, native, no_token};
-use crate::lease::calls::{LOOK_MANY, end_us, now_us, wall_ms};
+use crate::lease::calls::{LOOK_MANY, end_us, now_us, token_time_us, wall_ms};
 use crate::lease::readers::StoredReaders;
 use crate::lease::record::{Look, Queue, floor};
 use crate::wait::queue::LEAVE;
@@ -144,16 +145,16 @@ impl<F> Transaction<F> {
 }
 
 impl Store {
-    /// Tries a transaction on `names` until the file is not busy. `ttl` bounds that time, as in [`Store::give_up`].
+    /// Tries a transaction on `names` until the file is not busy, or until `give_up`.
     async fn transact<T: Send + 'static>(
         self: &Arc<Self>,
         op: &'static str,
         (file, line): (&File, &SerialConnection),
         names: Vec<LeaseName>,
-        ttl: Option<Duration>,
+        give_up: BootTime,
         decide: impl Fn(&mut [State]) -> T + Send + Sync + 'static,
     ) -> Result<T, BackendError> {
-        let (store, give_up) = (Arc::clone(self), self.give_up(ttl));
+        let store = Arc::clone(self);
         let transaction = Transaction { op, look: LOOK_MANY.of(file), names, decide };
         let job = async move |mut checkout: Checkout| {
             checkout.begin(op).await?;
@@ -182,11 +183,11 @@ impl Store {
         op: &'static str,
         file: &File,
         name: &LeaseName,
-        ttl: Option<Duration>,
+        give_up: BootTime,
         decide: impl Fn(&mut State) -> T + Send + Sync + 'static,
     ) -> Result<T, BackendError> {
         let decide = move |states: &mut [State]| decide(&mut states[0]);
-        let decided = self.transact(op, (file, &file.writer), vec![name.clone()], ttl, decide).await;
+        let decided = self.transact(op, (file, &file.writer), vec![name.clone()], give_up, decide).await;
         decided.map_err(|e| e.with_name(name))
     }
 
@@ -205,6 +206,9 @@ impl Store {
         if let Some(seen) = look.refusal(&claim, &clock_id, now) {
             return Ok(Attempt::Held(seen));
         }
+        if let Some(grant) = self.join_group(file, request, &look, give_up).await? {
+            return Ok(Attempt::Granted(grant));
+        }
         let decide = move |it: &mut State| {
             if let Some(seen) = it.look.refusal(&claim, &clock_id, it.now) {
                 return Ok(Attempt::Held(seen));
@@ -213,7 +217,7 @@ impl Store {
             let decided = it.readers.acquire(it.found.clone(), &request, it.now, token_time_us(), floor);
             decided.map(|decided| it.apply(Some(request.owner), decided)).map_err(|_| no_token(OP))
         };
-        self.decide(OP, file, &request.name, Some(request.store_ttl), decide).await?
+        self.decide(OP, file, &request.name, give_up, decide).await?
     }
 
     /// Renews readers, of which several may have one name.
@@ -243,7 +247,8 @@ impl Store {
             };
             renewals.iter().cloned().map(renew).collect::<Vec<Result<RenewAnswer, BackendError>>>()
         };
-        let answers = self.transact(OP, (file, &file.renewer), names, Some(shortest), decide).await;
+        let answers =
+            self.transact(OP, (file, &file.renewer), names, self.give_up(Some(shortest)), decide).await;
         answers.unwrap_or_else(|e| vec![Err(e); count])
     }
 
@@ -252,12 +257,16 @@ impl Store {
         file: &File,
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
+        let give_up = self.give_up(None);
+        if self.leave_group(file, &request.claim, give_up).await? {
+            return Ok(Released::Released);
+        }
         let wanted = request.clone();
         let decide = move |it: &mut State| {
             let decided = it.readers.release(it.found.clone(), &wanted, it.now);
             it.apply(None, decided)
         };
-        self.decide("release", file, &request.claim.name, None, decide).await
+        self.decide("release", file, &request.claim.name, give_up, decide).await
     }
 
     pub(crate) async fn convert_to_shared(
@@ -271,7 +280,7 @@ impl Store {
             let decided = it.readers.convert(it.found.clone(), &from, &starting(&wanted, it.now), it.now);
             it.apply(Some(wanted.owner), decided)
         };
-        self.decide("convert", file, &to.name, Some(to.store_ttl), decide).await
+        self.decide("convert", file, &to.name, self.give_up(Some(to.store_ttl)), decide).await
     }
 
     pub(crate) async fn force_release_shared(
@@ -287,7 +296,7 @@ impl Store {
             }
             it.apply(None, (released, write))
         };
-        self.decide("force_release", file, &request.name, None, decide).await
+        self.decide("force_release", file, &request.name, self.give_up(None), decide).await
     }
 }
 
@@ -296,10 +305,4 @@ fn starting(request: &AcquireRequest, now: BootTime) -> AcquireRequest {
     let mut request = request.clone();
     request.sent_at = now;
     request
-}
-
-/// As in `sql/acquire.sql`, a wall clock that no token can hold counts as 1970.
-fn token_time_us() -> u64 {
-    let us = wall_ms().unsigned_abs().saturating_mul(1_000);
-    if us < Token::NATIVE_MAX { us } else { 0 }
 }

@@ -196,3 +196,70 @@ async fn a_long_run_of_readers_follows_another_process_and_passes_no_writer() {
     assert!(served(late).await.token > writer.token);
     assert_eq!(backend.inspect(&name("n")).await.expect("inspected").waiting, Some(0));
 }
+
+/// Only the transaction inserts, and it rewrites the whole list.
+#[tokio::test]
+async fn a_reader_joins_and_leaves_others_with_one_write_each() {
+    let fixture = Fixture::new().await;
+    let backend = &fixture.backend;
+    let first = granted(backend, &shared(TTL)).await;
+    let forbid = "CREATE TRIGGER forbid BEFORE INSERT ON leasehold_leases BEGIN SELECT raise(ABORT, 'a transaction'); END";
+    sqlx::raw_sql(forbid).execute(&mut fixture.raw().await).await.expect("created");
+    let free_in = async || backend.inspect(&name("n")).await.expect("inspected").free_in.expect("held");
+    let (long, last) = (granted(backend, &shared(LONG)).await, granted(backend, &shared(TTL)).await);
+    assert_eq!([long.token, last.token], [first.token; 2]);
+    assert!(free_in().await > TTL);
+    assert!(matches!(release(backend, &long).await, Released::Released));
+    assert!(free_in().await < TTL);
+    assert_eq!(holders(backend).await, [first.owner.fingerprint(), last.owner.fingerprint()]);
+    let before = backend.counters().calls;
+    release(backend, &granted(backend, &shared(TTL)).await).await;
+    assert_eq!(backend.counters().calls - before, 3, "a look, a join and a leave");
+}
+
+#[tokio::test]
+async fn a_join_respects_what_changed_after_its_look() {
+    for (change, is_refused) in [
+        ("UPDATE leasehold_leases SET owner = lower(hex(randomblob(16)))", true),
+        (
+            "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALUES ('n', lower(hex(randomblob(16))), (unixepoch() + 9) * 1000)",
+            true,
+        ),
+        ("DELETE FROM leasehold_meta WHERE key = 'floor'", false),
+    ] {
+        let fixture = Fixture::new().await;
+        let (backend, mut raw, wanted) = (&fixture.backend, fixture.raw().await, shared(TTL));
+        granted(backend, &shared(TTL)).await;
+        sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut raw).await.expect("locked");
+        sqlx::raw_sql(change).execute(&mut raw).await.expect("changed");
+        let looked = backend.counters().calls + 1;
+        let committing = async {
+            until("the join is sent", LIMIT, async || (backend.counters().calls > looked).then_some(()))
+                .await;
+            sqlx::raw_sql("COMMIT").execute(&mut raw).await.expect("committed");
+        };
+        match tokio::join!(try_attempt(backend, &wanted), committing).0 {
+            Ok(attempt) => {
+                assert!(is_refused && matches!(attempt, Attempt::Held(_)), "{change}: {attempt:?}")
+            }
+            Err(error) => assert!(!is_refused && error.message().contains("'floor'"), "{change}: {error}"),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn busy_readers_fail_no_join_renewal_or_release_of_each_other() {
+    let fixture = Fixture::new().await;
+    let first = granted(&fixture.backend, &shared(LONG)).await;
+    let read = async || {
+        let backend = fixture.rival().await;
+        for _ in 0..20 {
+            let held = granted(&backend, &shared(LONG)).await;
+            assert_eq!(held.token, first.token);
+            assert!(matches!(renew(&backend, &held).await, RenewAnswer::Renewed { .. }));
+            assert!(matches!(release(&backend, &held).await, Released::Released));
+        }
+    };
+    futures_util::future::join_all((0..8).map(|_| read())).await;
+    assert_eq!(holders(&fixture.backend).await, [first.owner.fingerprint()]);
+}
