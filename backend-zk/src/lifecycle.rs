@@ -64,7 +64,7 @@ impl Store {
         let store = Arc::new(Store {
             keys: Keys::new(&link.config.root),
             tokens: Tokens::default(),
-            pool: Pool::new(slack, first, sent),
+            pool: Pool::new(&link, slack, first, sent),
             table: Arc::default(),
             watch_changes: Arc::default(),
             profile,

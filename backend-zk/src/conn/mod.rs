@@ -5,6 +5,8 @@ mod deletes;
 pub(crate) mod fork;
 pub(crate) mod link;
 pub(crate) mod login;
+#[cfg(target_os = "linux")]
+mod nodelay;
 pub(crate) mod pool;
 pub(crate) mod reads;
 pub(crate) mod relay;

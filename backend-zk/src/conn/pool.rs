@@ -87,7 +87,7 @@ impl Class {
             return Err(too_short(op, given, timeout).into_error(op));
         }
         let granted = given.saturating_sub(timeout.saturating_sub(ttl));
-        let session = Arc::new(Session::new(client, key, granted, sent));
+        let session = Arc::new(Session::new(client, key, granted, sent).with_nodelay(link));
         let mut slot = self.session.lock();
         // [`Pool::close`] comes after the store was marked as closed: it finds this session, or we find the mark.
         link.refuse_closed(op)?;
@@ -110,9 +110,9 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// With the first session, that was asked for at `sent` and is as long as the servers give: it keeps no name.
-    pub(crate) fn new(slack: Slack, first: Client, sent: BootTime) -> Self {
+    pub(crate) fn new(link: &Link, slack: Slack, first: Client, sent: BootTime) -> Self {
         let control = slack.ttl(first.session_timeout());
-        let session = Session::new(first, Key::CONTROL, control, sent);
+        let session = Session::new(first, Key::CONTROL, control, sent).with_nodelay(link);
         let class = Class { session: Mutex::new(Some(Arc::new(session))), ..Class::default() };
         Pool { classes: Mutex::new(HashMap::from([(Key::CONTROL, Arc::new(class))])), slack, control }
     }

@@ -112,7 +112,7 @@ pub(crate) struct Session {
     /// How long after an answered write its nodes stand for certain.
     pub(crate) granted: Duration,
     pub(crate) deletes: Arc<Deletes>,
-    client: Mutex<Option<Client>>,
+    client: Arc<Mutex<Option<Client>>>,
     state: Mutex<State>,
     beats: tokio::sync::Mutex<Option<Beat>>,
 }
@@ -148,7 +148,7 @@ impl Session {
             timeout: client.session_timeout(),
             granted,
             deletes: Arc::default(),
-            client: Mutex::new(Some(client)),
+            client: Arc::new(Mutex::new(Some(client))),
             state: Mutex::new(State {
                 anchor: sent,
                 is_retired: false,
@@ -159,6 +159,14 @@ impl Session {
             }),
             beats: tokio::sync::Mutex::new(None),
         }
+    }
+
+    /// This session, whose connections get `TCP_NODELAY` where that is possible.
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    pub(crate) fn with_nodelay(self, link: &Link) -> Self {
+        #[cfg(target_os = "linux")]
+        super::nodelay::maintain(link, Arc::downgrade(&self.client));
+        self
     }
 
     /// The client, to ask something. Held no longer than the call: the session ends with the last clone.

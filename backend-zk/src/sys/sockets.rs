@@ -27,12 +27,20 @@ fn socket(line: &str) -> Option<(SocketAddr, u64)> {
     Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
 }
 
+/// The open descriptors of this process.
+pub(crate) fn descriptors() -> impl Iterator<Item = i32> {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// The inode of a descriptor, if it is a socket.
+pub(crate) fn inode_of(fd: i32) -> Option<u64> {
+    let target = std::fs::read_link(format!("/proc/self/fd/{fd}")).ok()?;
+    target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+}
+
 pub(crate) fn own_inodes() -> HashSet<u64> {
-    let inode = |fd: std::fs::DirEntry| {
-        let target = std::fs::read_link(fd.path()).ok()?;
-        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
-    };
-    std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten().filter_map(inode).collect()
+    descriptors().filter_map(inode_of).collect()
 }
 
 #[cfg(all(test, target_os = "linux"))]

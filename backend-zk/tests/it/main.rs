@@ -7,6 +7,7 @@ mod closing;
 mod combining;
 mod errors;
 mod events;
+mod nodelay;
 mod observing;
 mod operating;
 mod queue;
