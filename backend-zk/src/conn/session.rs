@@ -323,15 +323,8 @@ impl Session {
         let (meta, leases) = (keys.meta(), keys.leases());
         let sent = link.now();
         let asking = async {
-            let mut writer = client.new_multi_writer();
-            writer.add_check_version(&meta, -1)?;
-            let (checked, paths) = join(writer.commit(), client.list_ephemerals(&leases)).await;
-            match checked.map_err(zookeeper_client::Error::from) {
-                // The servers have agreed on the answer, whichever it is; without `meta` the nodes are gone, too.
-                Ok(_) | Err(zookeeper_client::Error::NoNode) => {}
-                Err(error) => return Err(error),
-            }
-            paths
+            let (proved, paths) = join(prove(&client, &meta), client.list_ephemerals(&leases)).await;
+            proved.and(paths)
         };
         let paths = link.send(call, Does::Write, asking).await?;
         // A list is asked for below a path, and compared as a text: `lease2` begins like `lease`.
@@ -350,6 +343,22 @@ impl Session {
         let client = self.client.lock().take();
         if let Some(client) = client {
             link.hang_up(client, give_up).await;
+        }
+    }
+}
+
+/// Sends the write of a heartbeat at once, ahead of the session's later requests.
+pub(crate) fn prove<'a>(
+    client: &'a Client,
+    meta: &str,
+) -> impl Future<Output = Result<(), zookeeper_client::Error>> + use<'a> {
+    let mut writer = client.new_multi_writer();
+    let sent = writer.add_check_version(meta, -1).map(|()| writer.commit());
+    async {
+        match sent?.await.map_err(zookeeper_client::Error::from) {
+            // The servers have agreed on the answer, whichever it is; without `meta` the nodes are gone, too.
+            Ok(_) | Err(zookeeper_client::Error::NoNode) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }

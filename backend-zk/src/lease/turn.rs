@@ -9,7 +9,7 @@ use zookeeper_client::{MultiReadResult, Stat};
 
 use crate::SCHEME;
 use crate::conn::pool::millis;
-use crate::conn::session::Session;
+use crate::conn::session::{Session, prove};
 use crate::core::{Found, Occupant, Store};
 use crate::error::{Does, ERRORS, Failure, OrError, session_over};
 use crate::keys::Place;
@@ -18,8 +18,18 @@ use crate::lease::decide::{Decision, Line};
 use crate::lease::mark::Role;
 use crate::lease::table::Entry;
 
-/// A write within this part of the ttl anchors a grant, which spares the hand-over a heartbeat.
+/// A write within this part of the ttl anchors a grant, which spares the hand-over a write of its own.
 const RECENT_DIVISOR: u32 = 20;
+
+/// What a waiter reads in its attempt.
+struct Seen {
+    /// When a write was sent that the servers agreed on before this read. It proves the session for the nodes in `line` (I3).
+    anchor: BootTime,
+    line: Line,
+    meta: Option<Stat>,
+    /// A reader's own record.
+    own: Option<Found>,
+}
 
 impl Store {
     /// The same owner asks again: the same token, and a fresh end.
@@ -78,10 +88,8 @@ impl Store {
         if session.is_retired() {
             return self.elsewhere(entry, call).await;
         }
-        // Read first: a write proves the session only for nodes that are seen after it (I3).
-        let anchor = session.anchor();
         let reading = async {
-            let (mut line, meta, own) = self.line_and_meta(entry, request.mode, call).await?;
+            let Seen { anchor, mut line, meta, own } = self.read_turn(entry, request.mode, call).await?;
             let is_current = meta.as_ref().is_some_and(|stat| stat.mzxid == entry.meta_zxid);
             // An outdated reader settles nobody (I2), and `hold` rejects it in its turn.
             let admitted = match own.filter(|own| own.role() == Role::Settled) {
@@ -93,9 +101,9 @@ impl Store {
                 _ if is_current => self.admit(request, entry, line, call).await?,
                 _ => (self.blocking(request, (session, place), line, call).await?, entry.token),
             };
-            Ok((admitted, meta, is_current))
+            Ok((admitted, meta, anchor))
         };
-        let ((line, token), meta, is_current) =
+        let ((line, token), meta, anchor) =
             reading.await.map_err(|failure| self.waiter_error(entry, failure))?;
         let entry = &Entry { token, ..entry.clone() };
         match line.decide(place) {
@@ -118,12 +126,7 @@ impl Store {
                 let failed = self.occupant(session, name, &line, call).await.err();
                 Err(failed.map_or_else(|| ERRORS.busy(OP), |failure| failure.into_error(OP)))
             }
-            Decision::Granted
-                if !is_current || self.link.now().since(anchor) < session.granted / RECENT_DIVISOR =>
-            {
-                self.hold(request, entry, (anchor, meta), call).await
-            }
-            Decision::Granted => self.take_turn(request, entry, call).await,
+            Decision::Granted => self.hold(request, entry, (anchor, meta), call).await,
         }
     }
 
@@ -136,15 +139,13 @@ impl Store {
         failure.into_error(OP)
     }
 
-    /// The queue of the entry's name, the stat of `meta` and a reader's own record, in one request.
-    async fn line_and_meta(
-        &self,
-        entry: &Entry,
-        mode: Mode,
-        call: Call<'_>,
-    ) -> Result<(Line, Option<Stat>, Option<Found>), Failure> {
-        let client = entry.session.client()?;
+    /// Takes one round trip. Unless the session has a recent write, one goes directly ahead of the read.
+    async fn read_turn(&self, entry: &Entry, mode: Mode, call: Call<'_>) -> Result<Seen, Failure> {
+        let (session, client) = (&entry.session, entry.session.client()?);
         let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
+        // Taken before the read: another call's later write proves nothing about this node.
+        let (mut anchor, sent) = (session.anchor(), self.link.now());
+        let is_stale = sent.since(anchor) >= session.granted / RECENT_DIVISOR;
         let reading = async {
             let mut reads = client.new_multi_reader();
             reads.add_get_children(&dir)?;
@@ -152,40 +153,27 @@ impl Store {
             if mode == Mode::Shared {
                 reads.add_get_data(&entry.path)?;
             }
-            let mut looks = reads.commit().await?;
+            // A server executes a session's requests in their order.
+            let (proof, looks) = (is_stale.then(|| prove(&client, &meta)), reads.commit());
+            if let Some(proof) = proof {
+                proof.await?;
+                session.answered(sent);
+                anchor = sent;
+            }
+            let mut looks = looks.await?;
             let own = (looks.len() > 2).then(|| looks.remove(2));
             around(looks).map(|(children, meta)| (Line::new(children), meta, own))
         };
-        match self.link.send(call, Does::Read, reading).await {
-            Ok((line, meta, Some(MultiReadResult::Data { data, stat }))) => {
-                Ok((line, meta, Some(Found::parse(OP, entry.place, &data, &stat)?)))
-            }
-            Ok((line, meta, _)) => Ok((line, meta, None)),
-            Err(Failure::NoNode) => Ok((Line::default(), None, None)),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// The place is the first one: it is a grant once the servers have agreed that its session lives (I3), and that it
-    /// was made under the present epoch and base.
-    async fn take_turn(
-        self: &Arc<Self>,
-        request: &AcquireRequest,
-        entry: &Entry,
-        call: Call<'_>,
-    ) -> Result<Tried, BackendError> {
-        let (session, place) = (&entry.session, entry.place);
-        let client = session.client().or_error(OP)?;
-        let meta = self.keys.meta();
-        let beating = session.beat(&self.link, &self.keys, call);
-        let stat = async { self.link.send(call, Does::Read, client.check_stat(&meta)).await };
-        let beat = beating.await.map_err(|failure| self.waiter_error(entry, failure))?;
-        if !beat.paths.contains(&entry.path) {
-            self.table.remove(place);
-            return Ok(Tried::Again);
-        }
-        let stat = stat.await.or_error(OP)?;
-        self.hold(request, entry, (beat.sent, stat), call).await
+        // The write changes no node, so a failure has no effect.
+        let (line, meta, own) = match self.link.send(call, Does::Read, reading).await {
+            Err(Failure::NoNode) => (Line::default(), None, None),
+            read => read?,
+        };
+        let own = match own {
+            Some(MultiReadResult::Data { data, stat }) => Some(Found::parse(OP, entry.place, &data, &stat)?),
+            _ => None,
+        };
+        Ok(Seen { anchor, line, meta, own })
     }
 
     /// Grants the first place. The queue and `meta` were read after the answered write that was sent at `anchor`.

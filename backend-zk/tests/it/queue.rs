@@ -1,6 +1,8 @@
-//! When queue entries are removed.
+//! When queue entries are granted and removed.
 
-use leasehold_core::LeaseBackend;
+use leasehold_core::{Admission, Attempt, LeaseBackend};
+use leasehold_testkit::proxy::{Action, Direction, When};
+use leasehold_testkit::zk::ZkOptions;
 
 use crate::support::*;
 
@@ -15,4 +17,29 @@ async fn a_waiter_that_has_left_no_longer_blocks_a_try() {
     waiter.leave().await;
     release(backend, &held).await;
     grant(backend, "n", TTL).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn after_a_long_wait_one_round_trip_grants_with_a_fresh_anchor() {
+    let fixture = Fixture::with(ZkOptions::new(), |config| config.op_timeout = TTL).await;
+    let (backend, rival) = (&fixture.backend, fixture.rival().await);
+    let held = grant(&rival.backend, "n", TTL).await;
+    let mut wanted = request("n", TTL);
+    wanted.admission = Admission::Queue;
+    assert!(matches!(attempt(backend, &wanted).await, Attempt::Held(_)));
+    // The session's last write is then too old to anchor a grant.
+    tokio::time::sleep(TTL / 20).await;
+    release(&rival.backend, &held).await;
+    let (calls, writes) = (backend.counters().0, fixture.writes());
+    let read = fixture.proxy.once(When::request().containing(dir("n")), Action::Watch);
+    fixture.proxy.block(Direction::ToClient);
+    let answering = async {
+        read.hit().await;
+        until("the write has arrived too", TTL, async || (fixture.writes() > writes).then_some(())).await;
+        fixture.proxy.unblock(Direction::ToClient);
+    };
+    let asked = now();
+    let (grant, ()) = tokio::join!(granted(backend, &wanted), answering);
+    assert_eq!((backend.counters().0 - calls, fixture.writes() - writes), (1, 1));
+    assert!(grant.anchor >= asked);
 }
