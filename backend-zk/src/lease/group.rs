@@ -3,7 +3,8 @@
 //! A reader with only readers ahead of it settles before it is granted:
 //!
 //! 1. If a node in the queue is settled, the reader copies that token into its own record, and compares the versions of both
-//!    nodes. So a token cannot be copied after its last holder has left or was released by force.
+//!    nodes. So a token cannot be copied after its last holder has left or was released by force. The same transaction
+//!    settles the readers ahead of the first settled one: a distant reader's source may leave before each of its writes arrives.
 //! 2. If none is, it starts a group: one transaction writes the first reader's token into the records of all readers ahead of
 //!    the first writer, and compares their versions. So nobody waits for a reader that is slow or dead.
 //! 3. A reader that is alone writes nothing. It stays the first, so a group that starts while it holds has its token.
@@ -69,7 +70,13 @@ impl Store {
                 .collect();
             let is_settled = match founder.role() {
                 _ if own.role() == Role::Settled => return Ok((blocking, own.token)),
-                Role::Settled => self.rewrite(session, name, &[own], Some(founder), call).await?,
+                Role::Settled => {
+                    let is_overtaken =
+                        |it: &&Found| it.place.sequence < founder.place.sequence && it.place != mine;
+                    let overtaken = unsettled.iter().copied().filter(is_overtaken);
+                    let readers: Vec<&Found> = overtaken.take(WRITES_AT_ONCE - 1).chain([own]).collect();
+                    self.rewrite(session, name, &readers, Some(founder), call).await?
+                }
                 _ if !survey.is_complete => false,
                 _ if unsettled.len() == 1 => true,
                 _ => {

@@ -318,3 +318,31 @@ async fn a_reader_behind_a_writer_that_moves_is_not_shown_as_a_holder() {
     let (shown, ()) = tokio::join!(shown_tokens(&fixture.backend), moving);
     assert_eq!(shown, [holder.token]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_reader_joins_although_each_reader_that_it_sees_leaves_before_its_write() {
+    let fixture = patient().await;
+    let (distant, near, wanted) = (&fixture.backend, fixture.rival().await, shared());
+    let mut held = [granted(&near.backend, &shared()).await, granted(&near.backend, &shared()).await];
+    let token = held[0].token;
+    let next_copy =
+        || fixture.proxy.once(When::request().containing(r#""leasehold.shared":"s""#), Action::Hold);
+    let mut copy = next_copy();
+    let outrunning = async {
+        for _ in 0..3 {
+            copy.hit().await;
+            for reader in &mut held {
+                let next = granted(&near.backend, &shared()).await;
+                release(&near.backend, &std::mem::replace(reader, next)).await;
+            }
+            std::mem::replace(&mut copy, next_copy()).release();
+        }
+    };
+    let joined = tokio::select! {
+        joined = granted(distant, &wanted) => joined,
+        () = outrunning => panic!("the distant reader keeps losing"),
+    };
+    assert_eq!(joined.token, token);
+    assert!(matches!(renew(distant, &joined).await, RenewAnswer::Renewed { .. }));
+    assert!(matches!(release(distant, &joined).await, Released::Released));
+}
