@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BootTime, ErrorKind};
 use parking_lot::Mutex;
 use zookeeper_client::Client;
@@ -111,7 +112,7 @@ pub(crate) struct Session {
     /// How long after an answered write its nodes stand for certain.
     pub(crate) granted: Duration,
     pub(crate) deletes: Arc<Deletes>,
-    client: Mutex<Option<Client>>,
+    client: Arc<Mutex<Option<Client>>>,
     state: Mutex<State>,
     beats: tokio::sync::Mutex<Option<Beat>>,
 }
@@ -147,7 +148,7 @@ impl Session {
             timeout: client.session_timeout(),
             granted,
             deletes: Arc::default(),
-            client: Mutex::new(Some(client)),
+            client: Arc::new(Mutex::new(Some(client))),
             state: Mutex::new(State {
                 anchor: sent,
                 is_retired: false,
@@ -158,6 +159,14 @@ impl Session {
             }),
             beats: tokio::sync::Mutex::new(None),
         }
+    }
+
+    /// This session, whose connections get `TCP_NODELAY` where that is possible.
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+    pub(crate) fn with_nodelay(self, link: &Link) -> Self {
+        #[cfg(target_os = "linux")]
+        super::nodelay::maintain(link, Arc::downgrade(&self.client));
+        self
     }
 
     /// The client, to ask something. Held no longer than the call: the session ends with the last clone.
@@ -265,10 +274,9 @@ impl Session {
         self: &Arc<Self>,
         link: &Arc<Link>,
         keys: &Keys,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
-        self.beat_since(link.now(), link, keys, op, give_up).await
+        self.beat_since(link.now(), link, keys, call).await
     }
 
     /// As [`Session::beat`]; one that was sent after `since` will do.
@@ -277,15 +285,16 @@ impl Session {
         since: BootTime,
         link: &Arc<Link>,
         keys: &Keys,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
         let (session, its_link, keys) = (Arc::clone(self), Arc::clone(link), keys.clone());
-        let beating = async move { session.beat_here(since, &its_link, &keys, op, give_up).await };
+        let (op, deadline) = (call.op(), call.first_deadline());
+        let beating =
+            async move { session.beat_here(since, &its_link, &keys, its_link.until(op, deadline)).await };
         match link.context.io().spawn(beating).await {
             Ok(beat) => beat,
             // The I/O runtime is gone.
-            Err(_) => Err(ERRORS.stopped(op, Does::Write).into()),
+            Err(_) => Err(ERRORS.stopped(call.op(), Does::Write).into()),
         }
     }
 
@@ -295,8 +304,7 @@ impl Session {
         since: BootTime,
         link: &Link,
         keys: &Keys,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Beat, Failure> {
         // A defect for the tests: the client of ZooKeeper has not said that the session is over.
         if leasehold_core::mutant!(ZkLibraryIsBelieved) && !self.is_over() {
@@ -315,17 +323,10 @@ impl Session {
         let (meta, leases) = (keys.meta(), keys.leases());
         let sent = link.now();
         let asking = async {
-            let mut writer = client.new_multi_writer();
-            writer.add_check_version(&meta, -1)?;
-            let (checked, paths) = join(writer.commit(), client.list_ephemerals(&leases)).await;
-            match checked.map_err(zookeeper_client::Error::from) {
-                // The servers have agreed on the answer, whichever it is; without `meta` the nodes are gone, too.
-                Ok(_) | Err(zookeeper_client::Error::NoNode) => {}
-                Err(error) => return Err(error),
-            }
-            paths
+            let (proved, paths) = join(prove(&client, &meta), client.list_ephemerals(&leases)).await;
+            proved.and(paths)
         };
-        let paths = link.call(op, Does::Write, give_up, asking).await?;
+        let paths = link.send(call, Does::Write, asking).await?;
         // A list is asked for below a path, and compared as a text: `lease2` begins like `lease`.
         let below = format!("{leases}/");
         let paths = paths.into_iter().filter(|path| path.starts_with(&below)).collect();
@@ -342,6 +343,22 @@ impl Session {
         let client = self.client.lock().take();
         if let Some(client) = client {
             link.hang_up(client, give_up).await;
+        }
+    }
+}
+
+/// Sends the write of a heartbeat at once, ahead of the session's later requests.
+pub(crate) fn prove<'a>(
+    client: &'a Client,
+    meta: &str,
+) -> impl Future<Output = Result<(), zookeeper_client::Error>> + use<'a> {
+    let mut writer = client.new_multi_writer();
+    let sent = writer.add_check_version(meta, -1).map(|()| writer.commit());
+    async {
+        match sent?.await.map_err(zookeeper_client::Error::from) {
+            // The servers have agreed on the answer, whichever it is; without `meta` the nodes are gone, too.
+            Ok(_) | Err(zookeeper_client::Error::NoNode) => Ok(()),
+            Err(error) => Err(error),
         }
     }
 }

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::validate;
 use leasehold_core::{AcquireRequest, BackendError, BootTime, ErrorKind, Grant, Mode};
 use zookeeper_client::{MultiReadResult, Stat};
 
 use crate::SCHEME;
 use crate::conn::pool::millis;
-use crate::conn::session::Session;
+use crate::conn::session::{Session, prove};
 use crate::core::{Found, Occupant, Store};
 use crate::error::{Does, ERRORS, Failure, OrError, session_over};
 use crate::keys::Place;
@@ -17,8 +18,18 @@ use crate::lease::decide::{Decision, Line};
 use crate::lease::mark::Role;
 use crate::lease::table::Entry;
 
-/// A write within this part of the ttl anchors a grant, which spares the hand-over a heartbeat.
+/// A write within this part of the ttl anchors a grant, which spares the hand-over a write of its own.
 const RECENT_DIVISOR: u32 = 20;
+
+/// What a waiter reads in its attempt.
+struct Seen {
+    /// When a write was sent that the servers agreed on before this read. It proves the session for the nodes in `line` (I3).
+    anchor: BootTime,
+    line: Line,
+    meta: Option<Stat>,
+    /// A reader's own record.
+    own: Option<Found>,
+}
 
 impl Store {
     /// The same owner asks again: the same token, and a fresh end.
@@ -26,12 +37,12 @@ impl Store {
         &self,
         request: &AcquireRequest,
         entry: &Entry,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         validate::reacquire(SCHEME, request, entry.token)?;
         let session = &entry.session;
         if session.is_retired() {
-            return self.elsewhere(entry, give_up).await;
+            return self.elsewhere(entry, call).await;
         }
         if millis(request.store_ttl) > millis(session.granted) {
             let message = format!(
@@ -41,7 +52,7 @@ impl Store {
             );
             return Err(ERRORS.refused(OP, ErrorKind::Unsupported, message));
         }
-        match session.beat(&self.link, &self.keys, OP, give_up).await {
+        match session.beat(&self.link, &self.keys, call).await {
             Ok(beat) if beat.paths.contains(&entry.path) => {
                 let grant = granted(request, entry, beat.sent);
                 if self.table.renewed(entry.place, grant.anchor + grant.ttl) {
@@ -59,8 +70,8 @@ impl Store {
     }
 
     /// The session of this owner's node is to end: from the beginning, on another one.
-    async fn elsewhere(&self, entry: &Entry, give_up: BootTime) -> Result<Tried, BackendError> {
-        if self.relocate(OP, entry, give_up).await.or_error(OP)?.is_none() {
+    async fn elsewhere(&self, entry: &Entry, call: Call<'_>) -> Result<Tried, BackendError> {
+        if self.relocate(entry, call).await.or_error(OP)?.is_none() {
             self.table.remove(entry.place);
         }
         Ok(Tried::Again)
@@ -71,16 +82,14 @@ impl Store {
         self: &Arc<Self>,
         request: &AcquireRequest,
         entry: &Entry,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let (session, name, place) = (&entry.session, &request.name, entry.place);
         if session.is_retired() {
-            return self.elsewhere(entry, give_up).await;
+            return self.elsewhere(entry, call).await;
         }
-        // Read first: a write proves the session only for nodes that are seen after it (I3).
-        let anchor = session.anchor();
         let reading = async {
-            let (mut line, meta, own) = self.line_and_meta(entry, request.mode, give_up).await?;
+            let Seen { anchor, mut line, meta, own } = self.read_turn(entry, request.mode, call).await?;
             let is_current = meta.as_ref().is_some_and(|stat| stat.mzxid == entry.meta_zxid);
             // An outdated reader settles nobody (I2), and `hold` rejects it in its turn.
             let admitted = match own.filter(|own| own.role() == Role::Settled) {
@@ -89,12 +98,12 @@ impl Store {
                     line.places.retain(|other| *other == place);
                     (line, own.token)
                 }
-                _ if is_current => self.admit(request, entry, line, give_up).await?,
-                _ => (self.blocking(OP, request, (session, place), line, give_up).await?, entry.token),
+                _ if is_current => self.admit(request, entry, line, call).await?,
+                _ => (self.blocking(request, (session, place), line, call).await?, entry.token),
             };
-            Ok((admitted, meta, is_current))
+            Ok((admitted, meta, anchor))
         };
-        let ((line, token), meta, is_current) =
+        let ((line, token), meta, anchor) =
             reading.await.map_err(|failure| self.waiter_error(entry, failure))?;
         let entry = &Entry { token, ..entry.clone() };
         match line.decide(place) {
@@ -105,7 +114,7 @@ impl Store {
             Decision::Behind { ahead, .. } => {
                 let mut before = line.clone();
                 before.places.retain(|other| *other != place);
-                let occupant = self.occupant(session, OP, name, &before, give_up).await;
+                let occupant = self.occupant(session, name, &before, call).await;
                 let mut contention = match occupant.or_error(OP)? {
                     Occupant::Nobody => return Ok(Tried::Freed),
                     occupant => occupant.contention(),
@@ -114,15 +123,10 @@ impl Store {
                 Ok(Tried::Held(contention))
             }
             Decision::Granted if line.foreign.is_some() => {
-                let failed = self.occupant(session, OP, name, &line, give_up).await.err();
+                let failed = self.occupant(session, name, &line, call).await.err();
                 Err(failed.map_or_else(|| ERRORS.busy(OP), |failure| failure.into_error(OP)))
             }
-            Decision::Granted
-                if !is_current || self.link.now().since(anchor) < session.granted / RECENT_DIVISOR =>
-            {
-                self.hold(request, entry, (anchor, meta), give_up).await
-            }
-            Decision::Granted => self.take_turn(request, entry, give_up).await,
+            Decision::Granted => self.hold(request, entry, (anchor, meta), call).await,
         }
     }
 
@@ -135,15 +139,13 @@ impl Store {
         failure.into_error(OP)
     }
 
-    /// The queue of the entry's name, the stat of `meta` and a reader's own record, in one request.
-    async fn line_and_meta(
-        &self,
-        entry: &Entry,
-        mode: Mode,
-        give_up: BootTime,
-    ) -> Result<(Line, Option<Stat>, Option<Found>), Failure> {
-        let client = entry.session.client()?;
+    /// Takes one round trip. Unless the session has a recent write, one goes directly ahead of the read.
+    async fn read_turn(&self, entry: &Entry, mode: Mode, call: Call<'_>) -> Result<Seen, Failure> {
+        let (session, client) = (&entry.session, entry.session.client()?);
         let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
+        // Taken before the read: another call's later write proves nothing about this node.
+        let (mut anchor, sent) = (session.anchor(), self.link.now());
+        let is_stale = sent.since(anchor) >= session.granted / RECENT_DIVISOR;
         let reading = async {
             let mut reads = client.new_multi_reader();
             reads.add_get_children(&dir)?;
@@ -151,40 +153,27 @@ impl Store {
             if mode == Mode::Shared {
                 reads.add_get_data(&entry.path)?;
             }
-            let mut looks = reads.commit().await?;
+            // A server executes a session's requests in their order.
+            let (proof, looks) = (is_stale.then(|| prove(&client, &meta)), reads.commit());
+            if let Some(proof) = proof {
+                proof.await?;
+                session.answered(sent);
+                anchor = sent;
+            }
+            let mut looks = looks.await?;
             let own = (looks.len() > 2).then(|| looks.remove(2));
             around(looks).map(|(children, meta)| (Line::new(children), meta, own))
         };
-        match self.link.call(OP, Does::Read, give_up, reading).await {
-            Ok((line, meta, Some(MultiReadResult::Data { data, stat }))) => {
-                Ok((line, meta, Some(Found::parse(OP, entry.place, &data, &stat)?)))
-            }
-            Ok((line, meta, _)) => Ok((line, meta, None)),
-            Err(Failure::NoNode) => Ok((Line::default(), None, None)),
-            Err(failure) => Err(failure),
-        }
-    }
-
-    /// The place is the first one: it is a grant once the servers have agreed that its session lives (I3), and that it
-    /// was made under the present epoch and base.
-    async fn take_turn(
-        self: &Arc<Self>,
-        request: &AcquireRequest,
-        entry: &Entry,
-        give_up: BootTime,
-    ) -> Result<Tried, BackendError> {
-        let (session, place) = (&entry.session, entry.place);
-        let client = session.client().or_error(OP)?;
-        let meta = self.keys.meta();
-        let beating = session.beat(&self.link, &self.keys, OP, give_up);
-        let stat = async { self.link.call(OP, Does::Read, give_up, client.check_stat(&meta)).await };
-        let beat = beating.await.map_err(|failure| self.waiter_error(entry, failure))?;
-        if !beat.paths.contains(&entry.path) {
-            self.table.remove(place);
-            return Ok(Tried::Again);
-        }
-        let stat = stat.await.or_error(OP)?;
-        self.hold(request, entry, (beat.sent, stat), give_up).await
+        // The write changes no node, so a failure has no effect.
+        let (line, meta, own) = match self.link.send(call, Does::Read, reading).await {
+            Err(Failure::NoNode) => (Line::default(), None, None),
+            read => read?,
+        };
+        let own = match own {
+            Some(MultiReadResult::Data { data, stat }) => Some(Found::parse(OP, entry.place, &data, &stat)?),
+            _ => None,
+        };
+        Ok(Seen { anchor, line, meta, own })
     }
 
     /// Grants the first place. The queue and `meta` were read after the answered write that was sent at `anchor`.
@@ -193,7 +182,7 @@ impl Store {
         request: &AcquireRequest,
         entry: &Entry,
         (anchor, stat): (BootTime, Option<Stat>),
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
         let place = entry.place;
         if stat.is_none_or(|stat| stat.mzxid != entry.meta_zxid) {
@@ -203,7 +192,7 @@ impl Store {
         }
         if let Some(floor) = request.token_floor.filter(|floor| entry.token <= *floor) {
             self.table.end_now(place, self.link.now());
-            self.lift(OP, give_up, |meta, zxid| meta.raised(zxid, floor)).await?;
+            self.lift(call, |meta, zxid| meta.raised(zxid, floor)).await?;
             return Err(ERRORS.busy(OP));
         }
         let grant = granted(request, entry, anchor);
@@ -219,9 +208,9 @@ impl Store {
         request: &AcquireRequest,
         session: &Arc<Session>,
         old: Place,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Tried, BackendError> {
-        let found = self.read(session, OP, &request.name, old, give_up).await;
+        let found = self.read(session, &request.name, old, call).await;
         let Some(found) = found.or_error(OP)? else { return Ok(Tried::Again) };
         let mut grant = Grant::of(request, found.token);
         (grant.anchor, grant.ttl) = (self.link.now(), session.granted);
