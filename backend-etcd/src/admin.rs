@@ -7,6 +7,7 @@ use etcd_client::{
     Compare, CompareOp, DeleteOptions, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp,
     TxnOpResponse,
 };
+use leasehold_backend_common::call::Call;
 use leasehold_core::migrate::moves_seal;
 use leasehold_core::{
     BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
@@ -43,7 +44,7 @@ impl LeaseAdmin for EtcdBackend {
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
         const OP: &str = "raise_floor";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
+        let call = store.link.begin(OP);
         let lift = |meta: Meta, revision| {
             if name.is_none() && moves_seal(meta.epoch, meta.is_sealed(), token) {
                 // The next grant lifts a reopened base to the clock.
@@ -51,16 +52,16 @@ impl LeaseAdmin for EtcdBackend {
             }
             raised(meta, revision, Some(token))
         };
-        store.tokens.lift(&store.link, OP, give_up, Ahead::Ignored, lift).await.map(drop)
+        store.tokens.lift(&store.link, call, Ahead::Ignored, lift).await.map(drop)
     }
 
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "raise_epoch";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
+        let call = store.link.begin(OP);
         let lift =
             |meta: Meta, _| (meta.epoch < Token::EPOCH_MAX).then_some(Meta { epoch: meta.epoch + 1, ..meta });
-        Ok(store.tokens.lift(&store.link, OP, give_up, Ahead::Believed, lift).await?.meta.epoch)
+        Ok(store.tokens.lift(&store.link, call, Ahead::Believed, lift).await?.meta.epoch)
     }
 
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
@@ -71,7 +72,7 @@ impl LeaseAdmin for EtcdBackend {
             .when([Compare::value(keys.mark(name), CompareOp::Equal, digits(mark.get()))])
             .and_then([TxnOp::delete(keys.mark(name), None), values]);
         // Sent once: a late copy could remove what was written since with the same token.
-        let answer = link.txn(OP, Does::Write, link.give_up(Duration::MAX), txn).await;
+        let answer = link.txn(Does::Write, link.begin(OP), txn).await;
         Ok(answer.or_error(OP).map_err(|e| e.with_name(name))?.value.succeeded())
     }
 
@@ -79,15 +80,15 @@ impl LeaseAdmin for EtcdBackend {
         const OP: &str = "prepare";
         let store = &self.store;
         store.tokens.doubt();
-        let give_up = store.link.give_up(Duration::MAX);
-        store.tokens.known(&store.link, OP, None, give_up).await.map(drop)
+        let call = store.link.begin(OP);
+        store.tokens.known(&store.link, None, call).await.map(drop)
     }
 
     async fn probe(&self) -> Result<(), BackendError> {
         const OP: &str = "probe";
         let link = &self.store.link;
-        let give_up = link.give_up(Duration::MAX);
-        link.get(OP, give_up, &self.store.keys.meta(), None).await.map(drop)
+        let call = link.begin(OP);
+        link.get(call, &self.store.keys.meta(), None).await.map(drop)
     }
 }
 
@@ -102,13 +103,13 @@ impl Store {
         let mut lives: HashMap<i64, Option<Duration>> = HashMap::new();
         let mut listed = Vec::new();
         while listed.len() < limit {
-            let give_up = self.link.give_up(Duration::MAX);
+            let call = self.link.begin(OP);
             let options = GetOptions::new()
                 .with_range(end.clone())
                 .with_limit(KEYS_AT_ONCE)
                 .with_sort(SortTarget::Key, SortOrder::Ascend);
             let link = &self.link;
-            let read = link.get(OP, give_up, &from, Some(options)).await?;
+            let read = link.get(call, &from, Some(options)).await?;
             for kv in read.kvs() {
                 let Some(name) = self.keys.name_of(kv.key()).filter(|_| listed.len() < limit) else {
                     continue;
@@ -123,7 +124,7 @@ impl Store {
                 let left = match lives.get(&found.lease) {
                     Some(left) => *left,
                     None => {
-                        let left = self.left(OP, found.lease, link.give_up(Duration::MAX)).await?;
+                        let left = self.left(found.lease, link.begin(OP)).await?;
                         lives.insert(found.lease, left);
                         left
                     }
@@ -152,7 +153,7 @@ impl Store {
         for some in names.chunks_mut(KEYS_MAX) {
             let places = |seen: &Inspection| TxnOp::get(self.keys.places(&seen.name), Some(count.clone()));
             let reads: Vec<_> = some.iter().map(places).collect();
-            let answers = self.link.read_all(op, self.link.give_up(Duration::MAX), &reads).await;
+            let answers = self.link.read_all(self.link.begin(op), &reads).await;
             let answers = answers.or_error(op)?;
             for (seen, counted) in
                 some.iter_mut().zip(answers.iter().flat_map(|answer| answer.op_responses()))
@@ -168,28 +169,28 @@ impl Store {
     async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
         const OP: &str = "force_release";
         self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         for _ in 0..TRIES_MAX {
-            let found = match self.read(OP, &request.name, give_up).await? {
+            let found = match self.read(&request.name, call).await? {
                 Some(found) if found.token == request.token => found,
                 other => return Ok(not_ours(other)),
             };
             if found.record.is_group() {
-                return self.readers(OP, &request.name, give_up).force(request).await;
+                return self.readers(&request.name, call).force(request).await;
             }
-            if !self.note(OP, request, &found, give_up).await? {
+            if !self.note(request, &found, call).await? {
                 continue;
             }
             let mut keep_for = request.keep_for;
             if request.fingerprint.is_some() && found.record.owner.is_none() {
                 // The name may be kept for another reader.
-                keep_for = keep_for.max(self.left(OP, found.lease, give_up).await?.unwrap_or_default());
+                keep_for = keep_for.max(self.left(found.lease, call).await?.unwrap_or_default());
             }
             let ended = if keep_for.is_zero() {
                 let compares = found.is_same(&self.keys.lease(&request.name));
-                self.delete(OP, &request.name, compares, None, give_up).await?
+                self.delete(&request.name, compares, None, call).await?
             } else {
-                self.keep(OP, &request.name, found, keep_for, give_up).await?
+                self.keep(&request.name, found, keep_for, call).await?
             };
             match ended {
                 Ended::Instead(Some(found)) if found.token == request.token => {}
@@ -207,12 +208,11 @@ impl Store {
     /// Returns false if the record has changed since it was read.
     async fn note(
         &self,
-        op: &'static str,
         request: &ForceRelease,
         found: &Found,
-        give_up: leasehold_core::BootTime,
+        call: Call<'_>,
     ) -> Result<bool, BackendError> {
-        let (lease, _) = grant(&self.link, op, ASIDE_TTL_S, give_up).await?;
+        let (lease, _) = grant(&self.link, ASIDE_TTL_S, call).await?;
         let (by, reason) = (request.by.clone(), request.reason.clone());
         let note = Note { token: request.token, by, reason }.to_text(SCHEME);
         let key = self.keys.note(&request.name);
@@ -222,6 +222,6 @@ impl Store {
             Some(PutOptions::new().with_lease(lease)),
         )]);
         // A note ends nothing.
-        Ok(self.link.txn(op, Does::Guarded, give_up, txn).await.or_error(op)?.value.succeeded())
+        Ok(self.link.txn(Does::Guarded, call, txn).await.or_error(call.op())?.value.succeeded())
     }
 }

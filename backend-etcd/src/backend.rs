@@ -161,10 +161,10 @@ impl LeaseBackend for EtcdBackend {
             return;
         }
         // What nobody is on is given back, if it has no keys; what is held stays, and runs out by itself.
-        let give_up = store.link.give_up(Duration::MAX);
-        store.leave_all(OP, give_up).await;
+        let call = store.link.begin(OP);
+        store.leave_all(call).await;
         for lease in store.pool.close() {
-            revoke(&store.link, OP, lease, give_up).await;
+            revoke(&store.link, lease, call).await;
         }
         store.link.close();
         store.closing.send_replace(true);

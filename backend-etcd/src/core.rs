@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::Contended;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendError, BootTime, HolderView, LeaseName, LostCause, OwnerId, Token};
 use parking_lot::Mutex;
 
@@ -141,44 +142,33 @@ impl Store {
     }
 
     /// Writes the tombstone of an owner: from here on its attempts are refused.
-    pub(crate) async fn bury(
-        &self,
-        op: &'static str,
-        owner: &OwnerId,
-        give_up: BootTime,
-    ) -> Result<(), BackendError> {
+    pub(crate) async fn bury(&self, owner: &OwnerId, call: Call<'_>) -> Result<(), BackendError> {
         if leasehold_core::mutant!(EtcdNoTombstone) {
             return Ok(());
         }
         let link = &self.link;
-        let (lease, _) = grant(link, op, ASIDE_TTL_S, give_up).await?;
+        let (lease, _) = grant(link, ASIDE_TTL_S, call).await?;
         let options = PutOptions::new().with_lease(lease);
         let put = Txn::new().and_then([TxnOp::put(self.keys.gone(owner), "", Some(options))]);
         // A tombstone ends nothing, and a second copy of it is the same.
-        link.txn(op, Does::Guarded, give_up, put).await.map(drop).or_error(op)
+        link.txn(Does::Guarded, call, put).await.map(drop).or_error(call.op())
     }
 
     /// The record of a name, read from a majority.
-    pub(crate) async fn read(
-        &self,
-        op: &'static str,
-        name: &LeaseName,
-        give_up: BootTime,
-    ) -> Result<Option<Found>, BackendError> {
-        let read = self.link.get(op, give_up, &self.keys.lease(name), None).await?;
-        read.kvs().first().map(|kv| found(op, kv)).transpose()
+    pub(crate) async fn read(&self, name: &LeaseName, call: Call<'_>) -> Result<Option<Found>, BackendError> {
+        let read = self.link.get(call, &self.keys.lease(name), None).await?;
+        read.kvs().first().map(|kv| found(call.op(), kv)).transpose()
     }
 
     /// Why a grant is gone that was not found. That it is gone is known: a look that fails changes the words alone.
     pub(crate) async fn cause(
         &self,
-        op: &'static str,
         name: &LeaseName,
         token: Option<Token>,
         other: Option<HolderView>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> LostCause {
-        match self.note_for(op, name, token, give_up).await {
+        match self.note_for(name, token, call).await {
             Ok(Some(note)) => note.cause(),
             _ => other.as_ref().map_or(LostCause::ExpiredInStore, LostCause::taken),
         }
@@ -187,12 +177,11 @@ impl Store {
     /// The note of a forced release of the grant with this token.
     pub(crate) async fn note_for(
         &self,
-        op: &'static str,
         name: &LeaseName,
         token: Option<Token>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Note>, BackendError> {
-        let read = self.link.get(op, give_up, &self.keys.note(name), None).await?;
+        let read = self.link.get(call, &self.keys.note(name), None).await?;
         let note = read.kvs().first().and_then(|kv| Note::from_text(SCHEME, kv.value()));
         Ok(note.filter(|note| token.is_none_or(|token| token == note.token)))
     }

@@ -43,7 +43,7 @@ pub(crate) enum Does {
 
 impl Does {
     /// As all stores tell reads and writes apart.
-    fn common(self) -> leasehold_backend_common::Does {
+    pub(crate) fn common(self) -> leasehold_backend_common::Does {
         match self {
             Does::Read => leasehold_backend_common::Does::Read,
             Does::Guarded | Does::Write => leasehold_backend_common::Does::Write,

@@ -2,8 +2,6 @@
 //!
 //! With authentication enabled only root may query these; for other users nothing is reported.
 
-use std::time::Duration;
-
 use etcd_client::{AlarmAction, AlarmMember, AlarmType};
 use leasehold_core::{BackendError, Diagnosis, ErrorKind, Examine, Finding, Severity, async_trait};
 
@@ -47,13 +45,13 @@ const EVEN: Diagnosis = Diagnosis::new(
 impl Examine for EtcdBackend {
     async fn examine(&self) -> Result<Vec<Finding>, BackendError> {
         let link = &self.store.link;
-        let give_up = link.give_up(Duration::MAX);
-        let alarms = link.call(OP, Does::Read, give_up, |client| {
+        let call = link.begin(OP);
+        let alarms = link.call(Does::Read, call, |client| {
             let mut client = client.maintenance_client();
             async move { client.alarm(AlarmAction::Get, AlarmType::None, None).await }
         });
         let mut found = told(alarms.await)?.map_or_else(Vec::new, |answer| raised(answer.alarms()));
-        let members = link.call(OP, Does::Read, give_up, |client| {
+        let members = link.call(Does::Read, call, |client| {
             let mut client = client.cluster_client();
             async move { client.member_list().await }
         });

@@ -22,8 +22,6 @@
 
 mod txn;
 
-use std::time::Duration;
-
 use etcd_client::{Compare, CompareOp, DeleteOptions, GetOptions, Txn, TxnOp, TxnOpResponse};
 use leasehold_backend_common::fence::Change;
 use leasehold_backend_common::fenced_store;
@@ -58,7 +56,7 @@ impl EtcdBackend {
     /// Moves the mark and applies `change` in one transaction, or tells the highest token.
     async fn fenced(&self, name: &LeaseName, token: Token, change: Change) -> Result<Fenced, BackendError> {
         let (link, keys, op) = (&self.store.link, &self.store.keys, change.op());
-        let give_up = link.give_up(Duration::MAX);
+        let call = link.begin(op);
         let mark = keys.mark(name);
         let mut writes = vec![TxnOp::put(mark.as_str(), digits(token.get()), None)];
         match change {
@@ -80,7 +78,7 @@ impl EtcdBackend {
                 .and_then(writes.clone())
                 .or_else([TxnOp::get(mark.as_str(), None)]);
             // Sent once: a second copy that comes late would write an older value over a newer one.
-            let answer = link.txn(op, Does::Write, give_up, txn).await;
+            let answer = link.txn(Does::Write, call, txn).await;
             let answer = answer.map_err(|failure| failure.into_error(op).with_name(name))?.value;
             if answer.succeeded() {
                 return Ok(Fenced::Accepted);
@@ -109,8 +107,8 @@ impl EtcdBackend {
     async fn get_fenced(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
         const OP: &str = "get";
         let link = &self.store.link;
-        let give_up = link.give_up(Duration::MAX);
-        let read = link.get(OP, give_up, &self.store.keys.value(name, key), None).await?;
+        let call = link.begin(OP);
+        let read = link.get(call, &self.store.keys.value(name, key), None).await?;
         let Some(kv) = read.kvs().first() else { return Ok(None) };
         let parts = kv.value().split_at_checked(20);
         let parts = parts.and_then(|(token, value)| Some((undigits(token)?, value.to_vec())));
@@ -126,7 +124,7 @@ impl EtcdBackend {
         let (mut keys, mut from, mut revision) = (Vec::new(), start, 0);
         loop {
             let options = options.clone().with_revision(revision);
-            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
+            let read = link.get(link.begin(OP), &from, Some(options)).await?;
             let page = read.kvs().iter().filter_map(|kv| kv.key_str().ok()?.strip_prefix(&*all));
             keys.extend(page.map(str::to_owned));
             let Some(last) = read.kvs().last().filter(|_| read.more()) else { return Ok(keys) };

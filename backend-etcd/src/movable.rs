@@ -3,8 +3,6 @@
 //! Sealed, its base is the largest number there is: no key's revision makes a token of it, and every grant's transaction
 //! compares the base.
 
-use std::time::Duration;
-
 use etcd_client::{GetOptions, KeyValue};
 use leasehold_core::migrate::{Movable, NameStream, paged_names};
 use leasehold_core::{BackendError, Page, async_trait};
@@ -19,8 +17,8 @@ impl Movable for EtcdBackend {
     async fn epoch(&self) -> Result<u64, BackendError> {
         const OP: &str = "epoch";
         let store = &self.store;
-        let give_up = store.link.give_up(Duration::MAX);
-        let known = store.tokens.lift(&store.link, OP, give_up, Ahead::Ignored, |meta, _| Some(meta));
+        let call = store.link.begin(OP);
+        let known = store.tokens.lift(&store.link, call, Ahead::Ignored, |meta, _| Some(meta));
         Ok(known.await?.meta.epoch)
     }
 
@@ -35,7 +33,7 @@ impl Movable for EtcdBackend {
                 .with_limit(Page::LIMIT_MAX as i64)
                 .with_keys_only();
             let from = format!("{start}{after}\0");
-            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
+            let read = link.get(link.begin(OP), &from, Some(options)).await?;
             let key = |kv: &KeyValue| Some(kv.key_str().ok()?.strip_prefix(&*start)?.to_owned());
             read.kvs().iter().map(|kv| key(kv).ok_or_else(|| corrupt(OP, "key of a fencing mark"))).collect()
         })

@@ -4,7 +4,6 @@ mod span;
 mod watcher;
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use etcd_client::{GetResponse, TxnOpResponse};
 use leasehold_core::{BackendError, Inspection, LeaseName, Observe, Watcher, async_trait};
@@ -37,7 +36,7 @@ impl Store {
         self.link.refuse_closed(OP)?;
         let spans = Span::cover(names);
         let reads: Vec<_> = spans.iter().flat_map(|span| span.reads(&self.keys)).collect();
-        let answers = self.link.read_all(OP, self.link.give_up(Duration::MAX), &reads).await.or_error(OP)?;
+        let answers = self.link.read_all(self.link.begin(OP), &reads).await.or_error(OP)?;
         let revision = answers.first().and_then(|answer| answer.header()).map_or(0, |it| it.revision());
         let gets = answers.iter().flat_map(|answer| answer.op_responses()).filter_map(|it| match it {
             TxnOpResponse::Get(get) => Some(get),

@@ -8,8 +8,8 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::net::Transport;
-use leasehold_core::BootTime;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 use crate::config::{PARAMS, URLS};
@@ -21,7 +21,7 @@ const WITHIN: Duration = Duration::from_millis(500);
 const ANSWER_MAX: u64 = 4_096;
 
 /// The wall clock of the member that is asked now, in microseconds since 1970; none where it is not told.
-pub(crate) async fn servers_clock(link: &Link, op: &'static str, give_up: BootTime) -> Option<u64> {
+pub(crate) async fn servers_clock(link: &Link, call: Call<'_>) -> Option<u64> {
     let (config, endpoint) = (&link.config, link.members.endpoint()?);
     let transport = if config.encrypted {
         Transport::tls(&PARAMS, URLS, &endpoint.host, endpoint.port, &config.tls).ok()?
@@ -30,6 +30,7 @@ pub(crate) async fn servers_clock(link: &Link, op: &'static str, give_up: BootTi
     };
     let question =
         format!("GET /version HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", endpoint.authority());
+    let op = call.op();
     let asking = async move {
         let mut stream = transport.connect(op).await.ok()?;
         stream.write_all(question.as_bytes()).await.ok()?;
@@ -43,7 +44,7 @@ pub(crate) async fn servers_clock(link: &Link, op: &'static str, give_up: BootTi
         }
         None
     };
-    let limit = WITHIN.min(give_up.since(link.now()) / 4);
+    let limit = WITHIN.min(call.first_deadline().since(link.now()) / 4);
     link.context.timeout(limit, link.on_io(op, asking)).await?.ok()?
 }
 

@@ -49,7 +49,6 @@ use crate::EtcdConfig;
 use crate::conn::members::{Conn, HUNG_AFTER, Members};
 use crate::error::{
     Does, ERRORS, Failure, OrError, cut_off, is_away, is_stale_login, native, other_cluster, stopped,
-    timed_out,
 };
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
@@ -137,9 +136,19 @@ impl Link {
         self.context.now()
     }
 
-    /// The end of a call that begins now and may take no longer than `limit`.
-    pub(crate) fn give_up(&self, limit: Duration) -> BootTime {
-        self.now() + self.config.op_timeout.min(limit)
+    /// A call that begins now.
+    pub(crate) fn begin(&self, op: &'static str) -> Call<'_> {
+        Call::new(&self.members.pace).named(op)
+    }
+
+    /// As [`Link::begin`], with a timeout of at most `limit`.
+    pub(crate) fn begin_within(&self, op: &'static str, limit: Duration) -> Call<'_> {
+        self.until(op, self.now() + self.config.op_timeout.min(limit))
+    }
+
+    /// A call with this first deadline.
+    pub(crate) fn until(&self, op: &'static str, deadline: BootTime) -> Call<'_> {
+        Call::until(&self.members.pace, deadline).named(op)
     }
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
@@ -177,23 +186,22 @@ impl Link {
     ) -> Result<T, BackendError> {
         let working = self.context.io().spawn(work);
         let _abort = AbortOnDrop(working.abort_handle());
-        Call::new(&self.members.pace).follow(working).await.map_err(|_| stopped(op, Does::Read))
+        self.begin(op).follow(working).await.map_err(|_| stopped(op, Does::Read))
     }
 
     /// A transaction.
     pub(crate) async fn txn(
         &self,
-        op: &'static str,
         does: Does,
-        give_up: BootTime,
+        call: Call<'_>,
         txn: Txn,
     ) -> Result<Answered<TxnResponse>, Failure> {
         // Where that one has no answer, it may have been applied, or arrive yet.
-        let unknown = match self.txn_over_own(op, does, give_up, &txn).await {
+        let unknown = match self.txn_over_own(does, call, &txn).await {
             Ok(value) => return Ok(Answered { value, may_come_again: false }),
             Err(effect) => effect == Effect::Unknown,
         };
-        let asking = self.ask(op, does, give_up, |conn| {
+        let asking = self.ask(does, call, |conn| {
             let (mut kv, txn) = (conn.client.kv_client().max_decoding_message_size(REPLY_MAX), txn.clone());
             async move { kv.txn(txn).await }
         });
@@ -201,7 +209,7 @@ impl Link {
             Ok(Answered { value, may_come_again }) => {
                 Ok(Answered { value, may_come_again: may_come_again || unknown })
             }
-            Err(failure) => Err(refusal_of_a_copy(op, does, failure, unknown)),
+            Err(failure) => Err(refusal_of_a_copy(call.op(), does, failure, unknown)),
         }
     }
 
@@ -209,25 +217,19 @@ impl Link {
     ///
     /// # Errors
     /// That runtime has none, or there was no answer; with what is known of the transaction then.
-    async fn txn_over_own(
-        &self,
-        op: &'static str,
-        does: Does,
-        give_up: BootTime,
-        txn: &Txn,
-    ) -> Result<TxnResponse, Effect> {
+    async fn txn_over_own(&self, does: Does, call: Call<'_>, txn: &Txn) -> Result<TxnResponse, Effect> {
         let conn = self.members.current().filter(|_| does.may_repeat()).ok_or(Effect::None)?;
         let (kv, using) = self.members.own(&conn).ok_or(Effect::None)?;
         let mut kv = kv.max_decoding_message_size(REPLY_MAX);
         self.count();
         let answer = pin!(kv.txn(txn.clone()));
-        let call = Call::until(&self.members.pace, give_up).at_most(self.now() + conn.hung_after());
+        let call = call.at_most(self.now() + conn.hung_after());
         let effect = match call.request(answer, Result::is_ok).await {
             Ok(Ok(answer)) if self.members.check(answer.header()).is_ok() => {
                 using.answered();
                 return Ok(answer);
             }
-            Ok(Err(error)) => match native(op, does, error) {
+            Ok(Err(error)) => match native(call.op(), does, error) {
                 Failure::Error(error) => error.effect(),
                 Failure::LeaseGone => Effect::None,
             },
@@ -240,27 +242,25 @@ impl Link {
     /// A read from a majority.
     pub(crate) async fn get(
         &self,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
         key: &str,
         options: Option<GetOptions>,
     ) -> Result<GetResponse, BackendError> {
-        let reading = self.call(op, Does::Read, give_up, |client| {
+        let reading = self.call(Does::Read, call, |client| {
             let (mut kv, key, options) = (client.kv_client(), key.to_owned(), options.clone());
             async move { kv.get(key, options).await }
         });
-        reading.await.or_error(op)
+        reading.await.or_error(call.op())
     }
 
     /// One call, until it answers or its time is over.
     pub(crate) async fn call<T: Headed + Send, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
-        op: &'static str,
         does: Does,
-        give_up: BootTime,
+        call: Call<'_>,
         send: impl Fn(&Client) -> F + Send + Sync,
     ) -> Result<T, Failure> {
-        Ok(self.ask(op, does, give_up, |conn| send(&conn.client)).await?.value)
+        Ok(self.ask(does, call, |conn| send(&conn.client)).await?.value)
     }
 
     /// One call, until it answers or its time is over. Dropping it leaves at most its requests under way.
@@ -268,28 +268,30 @@ impl Link {
     /// All that servers say comes this way, so that the password is taken out of it here.
     pub(crate) async fn ask<T: Headed + Send, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
-        op: &'static str,
         does: Does,
-        give_up: BootTime,
+        call: Call<'_>,
         send: impl Fn(&Arc<Conn>) -> F + Send + Sync,
     ) -> Result<Answered<T>, Failure> {
-        match self.ask_members(op, does, give_up, send).await {
+        // Not `Call::request`, which would take each resend for an answer.
+        let asking = pin!(self.ask_members(call.op(), does, send));
+        let answer = call.at_most(call.deadline()).task(asking).await;
+        match answer.map_err(|expired| expired.error(ERRORS, call.op(), does.common()))? {
             Err(Failure::Error(error)) => Err(error.without_secret(self.config.password.as_ref()).into()),
             answer => answer,
         }
     }
 
+    /// Sends a request, and resends it when its member hangs or is left. The caller's deadline ends this.
     async fn ask_members<T: Headed + Send, F: Future<Output = Result<T, etcd_client::Error>> + Send>(
         &self,
         op: &'static str,
         does: Does,
-        give_up: BootTime,
         send: impl Fn(&Arc<Conn>) -> F + Send + Sync,
     ) -> Result<Answered<T>, Failure> {
         self.refuse_closed(op)?;
         let mut conn = self.members.current().ok_or_else(|| ERRORS.closed(op))?;
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let (started, give_up) = (self.now(), Call::until(&self.members.pace, give_up).deadline());
+        let started = self.now();
         let mut copies = Copies { link: self, conn: Arc::clone(&conn), sent: started, is_open: true };
         let flights = FuturesUnordered::new();
         let mut flights = pin!(flights);
@@ -303,7 +305,7 @@ impl Link {
         // The last error of a copy, while another one may still bring an answer.
         let mut failed: Option<Failure> = None;
         loop {
-            let wake = give_up.min(copies.sent + conn.hung_after());
+            let wake = copies.sent + conn.hung_after();
             let next = {
                 let moved = pin!(self.members.moved(conn.id, failed.is_some()));
                 let answer = pin!(async {
@@ -337,7 +339,7 @@ impl Link {
                         from.answered(self.now());
                         // why: etcd refuses a stale login before it does anything. Asked once more.
                         let client = from.client.clone();
-                        if let Some(Ok(())) = self.context.timeout_at(give_up, client.refresh_token()).await {
+                        if client.refresh_token().await.is_ok() {
                             copies.sent = self.now();
                             flights.push(flight(&from));
                             continue;
@@ -394,9 +396,6 @@ impl Link {
                     if now < wake {
                         // Sleeps end early only when the watchdog has stopped.
                         return Err(stopped(op, does).into());
-                    }
-                    if now >= give_up {
-                        return Err(unsettled(timed_out(op, does, now.since(started)).into(), unknown));
                     }
                     let is_silent = copies.look();
                     copies.sent = now;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use etcd_client::{Event, EventType, ResponseHeader, WatchOptions, WatchResponse, WatchStream};
-use leasehold_core::BootTime;
+use leasehold_backend_common::call::Call;
 
 use crate::conn::link::{Headed, Link};
 use crate::error::{Does, Failure};
@@ -31,12 +31,11 @@ pub(crate) fn ends_record(event: &Event) -> bool {
 /// Opens a watch; returns it with its first message and the connection that it is on.
 pub(crate) async fn open_watch(
     link: &Arc<Link>,
-    op: &'static str,
     key: &str,
     options: WatchOptions,
-    give_up: BootTime,
+    call: Call<'_>,
 ) -> Result<(WatchStream, Option<WatchResponse>, u64), Failure> {
-    let opening = link.ask(op, Does::Read, give_up, |conn| {
+    let opening = link.ask(Does::Read, call, |conn| {
         let (mut watches, conn) = (conn.client.watch_client(), conn.id);
         let (key, options) = (key.to_owned(), options.clone());
         async move {

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, PutOptions, Txn, TxnOp};
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::turns::Priority;
 use leasehold_backend_common::validate;
 use leasehold_core::{
-    AcquireRequest, Admission, Attempt, BackendError, BootTime, Effect, ErrorKind, Grant, Mode, Token,
+    AcquireRequest, Admission, Attempt, BackendError, Effect, ErrorKind, Grant, Mode, Token,
 };
 
 use crate::SCHEME;
@@ -48,13 +49,13 @@ impl Store {
     /// One attempt.
     pub(crate) async fn acquire(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(request.store_ttl);
+        let call = self.link.begin_within(OP, request.store_ttl);
         let asking = self.asking(request.owner);
         let mut may_come_again = false;
         let answer = match request.mode {
             // Boxed, so that it does not enlarge the future of an exclusive acquire.
-            Mode::Shared => Box::pin(self.attempt_shared(request, give_up, &mut may_come_again)).await,
-            _ => self.attempt(request, give_up, &mut may_come_again).await,
+            Mode::Shared => Box::pin(self.attempt_shared(request, call, &mut may_come_again)).await,
+            _ => self.attempt(request, call, &mut may_come_again).await,
         };
         let is_unknown = match &answer {
             Err(error) if error.effect() == Effect::Unknown => {
@@ -74,7 +75,7 @@ impl Store {
         }
         match answer? {
             Attempt::Held(mut contention) if request.admission == Admission::Queue => {
-                self.stand(OP, request, give_up).await?;
+                self.stand(request, call).await?;
                 let place = self.places.of(&request.owner, &request.name, self.link.now());
                 contention.place = place.map(|place| place.chunk.granted);
                 Ok(Attempt::Held(contention))
@@ -92,7 +93,7 @@ impl Store {
     async fn attempt(
         self: &Arc<Self>,
         request: &AcquireRequest,
-        give_up: BootTime,
+        call: Call<'_>,
         may_come_again: &mut bool,
     ) -> Result<Attempt, BackendError> {
         let ttl_s = seconds(request.store_ttl);
@@ -106,21 +107,21 @@ impl Store {
                 || needs_lease || self.contended.is_met(name, now),
                 |place| place.position != Position::Front,
             ) {
-                let sight = self.sight(OP, name, place, request.mode, give_up).await?;
-                if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
+                let sight = self.sight(name, place, request.mode, call).await?;
+                if let Some(answer) = self.refuse(request, place, &sight, call).await? {
                     return Ok(answer);
                 }
             }
-            let known = self.tokens.known(&self.link, OP, request.token_floor, give_up).await?;
+            let known = self.tokens.known(&self.link, request.token_floor, call).await?;
             if known.meta.is_sealed() {
                 return Err(ERRORS.exhausted(OP));
             }
             let (before, probe) = (self.tokens.seen(), self.tokens.key());
             let (carrier, mut anchor, ttl) = if request.is_joint {
-                let (lease, anchor) = self.joint_lease(OP, ttl_s, REUSE_FOR, give_up).await?;
+                let (lease, anchor) = self.joint_lease(ttl_s, REUSE_FOR, call).await?;
                 (Carrier::Own(lease), anchor, Duration::from_secs(ttl_s))
             } else {
-                let seat = self.pool.join(&self.link, OP, ttl_s, Fresh::Enough, probe, give_up).await?;
+                let seat = self.pool.join(&self.link, ttl_s, Fresh::Enough, probe, call).await?;
                 self.look_after(&seat.chunk);
                 let (anchor, ttl) = (seat.anchor, seat.chunk.granted);
                 (Carrier::Shared(seat), anchor, ttl)
@@ -128,7 +129,7 @@ impl Store {
             if leasehold_core::mutant!(EtcdAnchorOfTheAcquire) {
                 anchor = request.sent_at;
             }
-            match self.try_once(request, place, known, carrier, give_up, may_come_again).await? {
+            match self.try_once(request, place, known, carrier, call, may_come_again).await? {
                 Tried::Granted(token, revision) => {
                     let before = before.max(known.revision.saturating_add(1));
                     if self.tokens.saw(revision, before).is_err() {
@@ -140,7 +141,7 @@ impl Store {
                     return Ok(Attempt::Granted(grant));
                 }
                 Tried::Refused(sight) => {
-                    if let Some(answer) = self.refuse(request, place, &sight, give_up).await? {
+                    if let Some(answer) = self.refuse(request, place, &sight, call).await? {
                         return Ok(answer);
                     }
                     // The owner's earlier grant has just expired, so it gets a new one.
@@ -168,15 +169,15 @@ impl Store {
         request: &AcquireRequest,
         place: Option<&Place>,
         sight: &Sight,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Attempt>, BackendError> {
         let (owner, name) = (&request.owner, &request.name);
         match sight.between(owner, place, &self.keys.lease(name)) {
             Between::Nobody => Ok(None),
-            Between::Own(token) => self.again(request, token, give_up).await,
+            Between::Own(token) => self.again(request, token, call).await,
             Between::Others(mut contention, before) => {
                 if request.mode != Mode::Shared && sight.group().is_some() {
-                    let readers = self.readers(OP, name, give_up).look().await?;
+                    let readers = self.readers(name, call).look().await?;
                     if readers.group().is_some() {
                         (contention.holder, contention.remaining) =
                             (readers.shown_holder(), readers.longest_ttl());
@@ -202,7 +203,7 @@ impl Store {
         place: Option<&Place>,
         known: Known,
         carrier: Carrier,
-        give_up: BootTime,
+        call: Call<'_>,
         may_come_again: &mut bool,
     ) -> Result<Tried, BackendError> {
         let link = &self.link;
@@ -235,7 +236,7 @@ impl Store {
             place,
             request.mode,
         ));
-        let answered = match link.write(OP, Priority::New, &key, txn, give_up).await {
+        let answered = match link.write(Priority::New, &key, txn, call).await {
             Ok(answered) => answered,
             Err(Failure::LeaseGone) => {
                 match seat {
@@ -280,13 +281,13 @@ impl Store {
         self: &Arc<Self>,
         request: &AcquireRequest,
         token: Token,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Attempt>, BackendError> {
         validate::reacquire(SCHEME, request, token)?;
         let claim = request.claim();
         let adopted = match request.is_joint {
-            true => self.renew_joint(OP, &claim, give_up).await?,
-            false => self.adopt(OP, &claim, seconds(request.store_ttl), give_up).await?,
+            true => self.renew_joint(&claim, call).await?,
+            false => self.adopt(&claim, seconds(request.store_ttl), call).await?,
         };
         match adopted {
             Adopted::Kept { token, anchor, ttl } => {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{PutOptions, Txn, TxnOp};
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendError, BootTime, Claim, Effect, LostCause, Token};
 
 use crate::core::{Found, Store, TRIES_MAX};
@@ -32,21 +33,20 @@ impl Store {
     /// lease: the record is compared, its owner in it, and the token stays.
     pub(crate) async fn adopt(
         self: &Arc<Self>,
-        op: &'static str,
         claim: &Claim,
         ttl_s: u64,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Adopted, BackendError> {
         let asked = self.link.now();
         let was_held = self.table.held(&claim.owner, &claim.name).is_some();
         for _ in 0..TRIES_MAX {
-            let Some(mine) = self.own(op, claim, give_up).await? else {
-                let other = self.read(op, &claim.name, give_up).await?.and_then(|found| found.view());
-                let cause = self.cause(op, &claim.name, claim.token, other, give_up).await;
+            let Some(mine) = self.own(claim, call).await? else {
+                let other = self.read(&claim.name, call).await?.and_then(|found| found.view());
+                let cause = self.cause(&claim.name, claim.token, other, call).await;
                 return Ok(Adopted::Lost(cause));
             };
             let (fresh, probe) = (Fresh::Since(asked), self.tokens.key());
-            let seat = self.pool.join(&self.link, op, ttl_s, fresh, probe, give_up).await?;
+            let seat = self.pool.join(&self.link, ttl_s, fresh, probe, call).await?;
             self.look_after(&seat.chunk);
             let (token, anchor, ttl) = (mine.token, seat.anchor, seat.chunk.granted);
             let key = self.keys.lease(&claim.name);
@@ -57,7 +57,7 @@ impl Store {
                 Txn::new().when(compares).and_then([TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))]);
             // Whatever becomes of the call: the key may be on that lease.
             let moving = Moving::begin(&self.table, claim.owner, seat, self.link.now());
-            match self.link.txn(op, Does::Guarded, give_up, txn).await {
+            match self.link.txn(Does::Guarded, call, txn).await {
                 Ok(answered) if answered.value.succeeded() => {
                     // The old expiry may have passed meanwhile. The sweeper then deletes the key on the new lease too.
                     let is_alive = match self.table.held(&claim.owner, &claim.name) {
@@ -68,7 +68,7 @@ impl Store {
                         continue;
                     }
                     let modified = answered.value.header().map_or(0, |header| header.revision());
-                    let Some(seat) = moving.arrived() else { return Err(ERRORS.busy(op)) };
+                    let Some(seat) = moving.arrived() else { return Err(ERRORS.busy(call.op())) };
                     let name = claim.name.clone();
                     let revisions = (mine.created, modified);
                     let entry = Entry::new(name, key, text.as_bytes(), revisions, seat, anchor + ttl);
@@ -89,7 +89,7 @@ impl Store {
                 Err(Failure::Error(error)) => return Err(error),
             }
         }
-        Err(ERRORS.busy(op))
+        Err(ERRORS.busy(call.op()))
     }
 
     /// Puts one transaction's worth of grants on leases of their ttl that were kept alive `since` that moment, all or none. Returns
@@ -99,22 +99,21 @@ impl Store {
     /// Why nobody knows. The keys may have moved.
     pub(crate) async fn move_together(
         self: &Arc<Self>,
-        op: &'static str,
         grants: &[(&Claim, &Held)],
         since: BootTime,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Vec<Option<(BootTime, Duration)>>, BackendError> {
         let (mut compares, mut puts, mut moves) = (Vec::new(), Vec::new(), Vec::new());
         for (claim, held) in grants {
             let (ttl_s, probe) = (held.chunk.ttl_s, self.tokens.key());
-            let seat = self.pool.join(&self.link, op, ttl_s, Fresh::Since(since), probe, give_up).await?;
+            let seat = self.pool.join(&self.link, ttl_s, Fresh::Since(since), probe, call).await?;
             compares.extend(is_same(&held.key, held.modified, &held.value));
             let on_lease = PutOptions::new().with_lease(seat.chunk.id);
             puts.push(TxnOp::put(held.key.as_str(), &*held.value, Some(on_lease)));
             moves.push(Moving::begin(&self.table, claim.owner, seat, self.link.now()));
         }
         let txn = Txn::new().when(compares).and_then(puts);
-        let may_come_again = match self.link.txn(op, Does::Guarded, give_up, txn).await {
+        let may_come_again = match self.link.txn(Does::Guarded, call, txn).await {
             Ok(answered) if answered.value.succeeded() => {
                 let modified = answered.value.header().map_or(0, |header| header.revision());
                 let arrive = |((claim, held), moving): (&(&Claim, &Held), Moving)| {
@@ -145,21 +144,16 @@ impl Store {
     }
 
     /// The claim's own record, if it is there and not over; otherwise nothing of it is kept in mind.
-    async fn own(
-        &self,
-        op: &'static str,
-        claim: &Claim,
-        give_up: BootTime,
-    ) -> Result<Option<Found>, BackendError> {
+    async fn own(&self, claim: &Claim, call: Call<'_>) -> Result<Option<Found>, BackendError> {
         let is_ending = self.table.held(&claim.owner, &claim.name).is_some_and(|held| held.is_ending);
         if is_ending {
             return Ok(None);
         }
-        let found = self.read(op, &claim.name, give_up).await?;
+        let found = self.read(&claim.name, call).await?;
         let created = self.table.held(&claim.owner, &claim.name).map(|held| held.created);
         let is_mine = |found: &Found| {
             // A defect for the tests: any owner's record is good enough for a renewal.
-            let is_anybodys = leasehold_core::mutant!(EtcdRenewIgnoresOwner) && op == "renew";
+            let is_anybodys = leasehold_core::mutant!(EtcdRenewIgnoresOwner) && call.op() == "renew";
             // After a forced release, a late copy of the acquire can create the key again, with another token.
             // A claim with that token is of a later grant, which its owner got through another client.
             let is_same_key =

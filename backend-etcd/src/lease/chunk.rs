@@ -227,22 +227,22 @@ impl Chunk {
     pub(crate) async fn keep_alive(
         self: &Arc<Self>,
         link: &Arc<Link>,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Kept, Failure> {
         let asked = link.now();
         let (chunk, way) = (Arc::clone(self), Arc::clone(link));
-        link.on_io(op, async move { chunk.exchange(&way, op, asked, give_up).await }).await?
+        let (op, deadline) = (call.op(), call.first_deadline());
+        link.on_io(op, async move { chunk.exchange(&way, asked, way.until(op, deadline)).await }).await?
     }
 
     /// The keep-alive of [`Chunk::keep_alive`], for whoever asked at `asked`.
     async fn exchange(
         self: &Arc<Self>,
         link: &Arc<Link>,
-        op: &'static str,
         asked: BootTime,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Kept, Failure> {
+        let op = call.op();
         let mut slot = self.stream.lock().await;
         {
             let state = self.state.lock();
@@ -254,12 +254,12 @@ impl Chunk {
             }
         }
         if link.stalls_keep_alives.load(Ordering::Relaxed) {
-            link.context.sleep_until(give_up).await;
+            link.context.sleep_until(call.first_deadline()).await;
             return Err(timed_out(op, Does::Read, link.now().since(asked)).into());
         }
         if link.members.is_proxied() {
             *slot = None;
-            return match proxy::keep_alive(link, op, (self.id, self.granted), give_up).await {
+            return match proxy::keep_alive(link, (self.id, self.granted), call).await {
                 Ok(proxy::Evidence { asked, anchor, term }) => {
                     Ok(self.note(Kept { sent: anchor, asked, term }))
                 }
@@ -275,7 +275,7 @@ impl Chunk {
             link.count();
             let sent = link.now();
             // A stream that is slow is left: its answer would be taken for that to a later question.
-            let call = Call::until(&link.members.pace, give_up).at_most(sent + hung_after);
+            let call = call.at_most(sent + hung_after);
             let answer = call.request(pin!(stream.exchange()), |answer| matches!(answer, Ok(Some(_)))).await;
             if let Ok(Ok(Some(answer))) = answer
                 && link.members.check(answer.header()).is_ok()
@@ -288,8 +288,9 @@ impl Chunk {
             }
         }
         // A new stream takes two round trips.
-        let give_up = give_up.max(link.now() + (round_trip * 3).min(link.config.op_timeout * 2));
-        let opening = link.ask(op, Does::Read, give_up, |conn| {
+        let opened_by = link.now() + (round_trip * 3).min(link.config.op_timeout * 2);
+        let call = link.until(op, call.first_deadline().max(opened_by));
+        let opening = link.ask(Does::Read, call, |conn| {
             let (mut leases, id, conn) = (conn.client.lease_client(), self.id, Arc::clone(conn));
             async move {
                 let (keeper, answers) = leases.keep_alive(id).await?;
@@ -400,11 +401,10 @@ impl Pool {
     pub(crate) async fn join(
         &self,
         link: &Arc<Link>,
-        op: &'static str,
         ttl_s: u64,
         fresh: Fresh,
         probe: &str,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Seat, BackendError> {
         let class = self.class(ttl_s);
         if let Ok(mut chunks) = class.try_lock()
@@ -413,7 +413,9 @@ impl Pool {
             return Ok(seat);
         }
         let (way, probe) = (Arc::clone(link), probe.to_owned());
-        let joining = async move { join_later(&class, &way, op, ttl_s, fresh, &probe, give_up).await };
+        let (op, deadline) = (call.op(), call.first_deadline());
+        let joining =
+            async move { join_later(&class, &way, ttl_s, fresh, &probe, way.until(op, deadline)).await };
         link.on_io(op, joining).await?
     }
 
@@ -507,11 +509,10 @@ fn sit_at_once(chunks: &mut [Arc<Chunk>], fresh: Fresh, now: BootTime) -> Option
 async fn join_later(
     class: &Class,
     link: &Arc<Link>,
-    op: &'static str,
     ttl_s: u64,
     fresh: Fresh,
     probe: &str,
-    give_up: BootTime,
+    call: Call<'_>,
 ) -> Result<Seat, BackendError> {
     // Whoever is before us has a time limit too.
     let mut chunks = class.lock().await;
@@ -527,14 +528,14 @@ async fn join_later(
     for chunk in chunks.iter().filter(|chunk| is_direct && chunk.state.lock().has_room() && is_young(chunk)) {
         // One stream that hangs, and another.
         let hung_after = link.members.current().map_or(HUNG_AFTER, |conn| conn.hung_after());
-        let patience = give_up.min(link.now() + hung_after * 2);
-        let kept = match chunk.keep_alive(link, op, patience).await {
+        let patience = link.until(call.op(), call.first_deadline().min(link.now() + hung_after * 2));
+        let kept = match chunk.keep_alive(link, patience).await {
             Ok(kept) => kept,
             Err(Failure::LeaseGone) => continue,
             // A new lease is asked for, and that tells whether the servers are away.
             Err(Failure::Error(_)) => break,
         };
-        let read = link.get(op, give_up, probe, None).await?;
+        let read = link.get(call, probe, None).await?;
         if !chunk.confirm(kept, read.header()) {
             continue;
         }
@@ -542,22 +543,17 @@ async fn join_later(
             return Ok(seat);
         }
     }
-    let chunk = make(link, op, ttl_s, give_up).await?;
-    let no_seat = || ERRORS.refused(op, ErrorKind::Other, "a new etcd lease has no room");
+    let chunk = make(link, ttl_s, call).await?;
+    let no_seat = || ERRORS.refused(call.op(), ErrorKind::Other, "a new etcd lease has no room");
     let seat = chunk.sit().ok_or_else(no_seat)?;
     chunks.push(chunk);
     Ok(seat)
 }
 
 /// Makes an etcd lease. One that is made and not used runs out by itself: as to its caller, nothing was done.
-async fn make(
-    link: &Arc<Link>,
-    op: &'static str,
-    ttl_s: u64,
-    give_up: BootTime,
-) -> Result<Arc<Chunk>, BackendError> {
+async fn make(link: &Arc<Link>, ttl_s: u64, call: Call<'_>) -> Result<Arc<Chunk>, BackendError> {
     let (sent, term) = (link.now(), link.members.term());
-    let (id, granted) = grant(link, op, ttl_s, give_up).await?;
+    let (id, granted) = grant(link, ttl_s, call).await?;
     // Made by a majority: that needs no confirmation.
     let kept = Kept { sent, asked: sent, term };
     let state = State { anchor: sent, kept, seats: 0, is_retired: false, is_gone: false, looked: sent };
@@ -574,45 +570,39 @@ async fn make(
 /// Makes an etcd lease that lives at least so long; returns its id and its ttl.
 pub(crate) async fn grant(
     link: &Arc<Link>,
-    op: &'static str,
     ttl_s: u64,
-    give_up: BootTime,
+    call: Call<'_>,
 ) -> Result<(i64, Duration), BackendError> {
     let asked = i64::try_from(ttl_s).unwrap_or(i64::MAX);
-    let made = link.call(op, Does::Read, give_up, |client| {
+    let made = link.call(Does::Read, call, |client| {
         let mut leases = client.lease_client();
         async move { leases.grant(asked, None).await }
     });
-    let made = made.await.or_error(op)?;
+    let made = made.await.or_error(call.op())?;
     let given = u64::try_from(made.ttl()).unwrap_or(0);
     if given < ttl_s {
         let message = format!("the server gave a lease of {given} s where {ttl_s} s were asked for");
-        return Err(ERRORS.refused(op, ErrorKind::Other, message));
+        return Err(ERRORS.refused(call.op(), ErrorKind::Other, message));
     }
     Ok((made.id(), Duration::from_secs(given)))
 }
 
 /// Gives a lease back if it has no keys. A lease takes its keys along: one that has any is left to run out.
-pub(crate) async fn revoke(link: &Arc<Link>, op: &'static str, id: i64, give_up: BootTime) {
+pub(crate) async fn revoke(link: &Arc<Link>, id: i64, call: Call<'_>) {
     // It runs out by itself where this fails.
-    let Ok(keys) = keys_of(link, op, id, give_up).await else { return };
+    let Ok(keys) = keys_of(link, id, call).await else { return };
     if keys.is_empty() {
-        let call = link.call(op, Does::Read, give_up, |client| {
+        let revoking = link.call(Does::Read, call, |client| {
             let mut leases = client.lease_client();
             async move { leases.revoke(id).await }
         });
-        let _ = call.await;
+        let _ = revoking.await;
     }
 }
 
 /// The keys on a lease, as the leader has them.
-pub(crate) async fn keys_of(
-    link: &Arc<Link>,
-    op: &'static str,
-    id: i64,
-    give_up: BootTime,
-) -> Result<Vec<Vec<u8>>, Failure> {
-    let look = link.call(op, Does::Read, give_up, |client| {
+pub(crate) async fn keys_of(link: &Arc<Link>, id: i64, call: Call<'_>) -> Result<Vec<Vec<u8>>, Failure> {
+    let look = link.call(Does::Read, call, |client| {
         let mut leases = client.lease_client();
         let options = LeaseTimeToLiveOptions::new().with_keys();
         async move { leases.time_to_live(id, Some(options)).await }

@@ -43,22 +43,22 @@ impl Convert for EtcdBackend {
 
 impl Store {
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Adopted>, BackendError> {
-        let (give_up, ttl_s) = (self.link.give_up(to.store_ttl), seconds(to.store_ttl));
+        let (call, ttl_s) = (self.link.begin_within(OP, to.store_ttl), seconds(to.store_ttl));
         let key = self.keys.lease(&to.name);
         // Readers would take it for a waiting writer's.
-        self.end_lingering(OP, &from.owner, give_up).await;
-        let mut seen = self.read(OP, &to.name, give_up).await?;
+        self.end_lingering(&from.owner, call).await;
+        let mut seen = self.read(&to.name, call).await?;
         for _ in 0..TRIES_MAX {
             let Some(found) = seen else { return Ok(None) };
             if found.record.owner == Some(to.owner) {
                 // An earlier call, or an earlier copy of this one's write.
-                let renewed = self.renew_joint(OP, &to.claim(), give_up).await;
+                let renewed = self.renew_joint(&to.claim(), call).await;
                 return renewed.map(Some).map_err(BackendError::with_unknown_effect);
             }
             let anchor = self.link.now();
             if to.mode == Mode::Shared && found.record.is_group() {
                 // The same, for a reader.
-                let token = self.readers(OP, &to.name, give_up).prolong(&[to.owner], ttl_s).await;
+                let token = self.readers(&to.name, call).prolong(&[to.owner], ttl_s).await;
                 let token = token.map_err(BackendError::with_unknown_effect)?.remove(&to.owner);
                 return Ok(token.map(|token| Adopted::Kept {
                     token,
@@ -73,7 +73,7 @@ impl Store {
             {
                 return Ok(None);
             }
-            let (lease, _) = grant(&self.link, OP, ttl_s, give_up).await?;
+            let (lease, _) = grant(&self.link, ttl_s, call).await?;
             let mut compares = found.is_same(&key);
             compares.push(Compare::create_revision(self.keys.gone(&to.owner), CompareOp::Equal, 0));
             let KeyRecord { epoch, base, acquired_ms, .. } = found.record;
@@ -90,7 +90,7 @@ impl Store {
                 record.to_text(),
                 Some(PutOptions::new().with_lease(lease)),
             ));
-            match self.replace(OP, &key, compares, writes, give_up).await? {
+            match self.replace(&key, compares, writes, call).await? {
                 Ended::Done => {
                     return Ok(Some(Adopted::Kept {
                         token: found.token,

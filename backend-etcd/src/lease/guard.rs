@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use etcd_client::{WatchOptions, WatchStream};
 use futures_util::future::{Either, select};
@@ -78,7 +77,7 @@ pub(crate) async fn guard(store: Weak<Store>, context: BackendContext, opened: o
 
 /// Opens the watch, if the servers let us; returns it with the connection that it is on.
 async fn watch(link: &Arc<Link>, key: &str) -> Option<(WatchStream, u64)> {
-    let give_up = link.give_up(Duration::MAX);
-    let (stream, first, conn) = open_watch(link, "watch", key, WatchOptions::new(), give_up).await.ok()?;
+    let call = link.begin("watch");
+    let (stream, first, conn) = open_watch(link, key, WatchOptions::new(), call).await.ok()?;
     first.filter(|first| first.created() && !first.canceled()).map(|_| (stream, conn))
 }

@@ -33,7 +33,7 @@ impl Store {
 /// Deletes what nobody holds. A failure is for the next time.
 async fn clean(store: Weak<Store>, chunk: Arc<Chunk>) {
     let Some(store) = store.upgrade().filter(|store| !store.link.is_closed()) else { return };
-    let Ok(keys) = keys_of(&store.link, OP, chunk.id, store.link.give_up(chunk.granted)).await else {
+    let Ok(keys) = keys_of(&store.link, chunk.id, store.link.begin_within(OP, chunk.granted)).await else {
         return;
     };
     let names = keys.iter().filter_map(|key| store.keys.name_of(key));
@@ -52,26 +52,26 @@ async fn clean(store: Weak<Store>, chunk: Arc<Chunk>) {
 impl Store {
     /// The same order as for a grant: read, looked whether somebody here knows it, and deleted as it was read.
     async fn clean_place(&self, chunk: &Chunk, key: &str) -> Result<(), BackendError> {
-        let give_up = self.link.give_up(chunk.granted);
-        let read = self.link.get(OP, give_up, key, None).await?;
+        let call = self.link.begin_within(OP, chunk.granted);
+        let read = self.link.get(call, key, None).await?;
         let Some(kv) = read.kvs().first().filter(|kv| kv.lease() == chunk.id && !self.places.knows(key))
         else {
             return Ok(());
         };
         let is_same = Compare::create_revision(key, CompareOp::Equal, kv.create_revision());
         let txn = Txn::new().when([is_same]).and_then([TxnOp::delete(key, None)]);
-        self.link.txn(OP, Does::Guarded, give_up, txn).await.map(drop).or_error(OP)
+        self.link.txn(Does::Guarded, call, txn).await.map(drop).or_error(OP)
     }
 
     async fn clean_one(&self, chunk: &Chunk, name: &LeaseName) -> Result<(), BackendError> {
-        let give_up = self.link.give_up(chunk.granted);
-        let Some(found) = self.read(OP, name, give_up).await? else { return Ok(()) };
+        let call = self.link.begin_within(OP, chunk.granted);
+        let Some(found) = self.read(name, call).await? else { return Ok(()) };
         let Some(owner) = found.record.owner.filter(|_| found.lease == chunk.id) else { return Ok(()) };
         // In this order: a grant is noted before its attempt is over.
         if self.is_under_way(&owner) || self.table.knows(&owner) {
             return Ok(());
         }
         let compares = found.is_same(&self.keys.lease(name));
-        self.delete(OP, name, compares, None, give_up).await.map(drop)
+        self.delete(name, compares, None, call).await.map(drop)
     }
 }

@@ -8,6 +8,7 @@
 use std::time::Duration;
 
 use etcd_client::{PutOptions, TxnOp};
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendError, BootTime, Claim};
 
 use crate::core::{Found, Store};
@@ -23,28 +24,22 @@ impl Store {
     /// The etcd lease for a new joint grant or group, and its anchor, which is at most `reuse_for` old.
     pub(crate) async fn joint_lease(
         &self,
-        op: &'static str,
         ttl_s: u64,
         reuse_for: Duration,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(i64, BootTime), BackendError> {
         let anchor = self.link.now();
         if let Some(recent) = self.recent.get(ttl_s, reuse_for, anchor) {
             return Ok(recent);
         }
-        let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+        let (lease, _) = grant(&self.link, ttl_s, call).await?;
         self.recent.keep(lease, ttl_s, anchor);
         Ok((lease, anchor))
     }
 
-    pub(crate) async fn renew_joint(
-        &self,
-        op: &'static str,
-        claim: &Claim,
-        give_up: BootTime,
-    ) -> Result<Adopted, BackendError> {
+    pub(crate) async fn renew_joint(&self, claim: &Claim, call: Call<'_>) -> Result<Adopted, BackendError> {
         let (anchor, key) = (self.link.now(), self.keys.lease(&claim.name));
-        let mut seen = self.read(op, &claim.name, give_up).await?;
+        let mut seen = self.read(&claim.name, call).await?;
         let mut races = 0;
         while let Some(found) = seen.as_ref().filter(|found| found.record.owner == Some(claim.owner)) {
             let ttl_s = found.record.ttl_s;
@@ -52,14 +47,14 @@ impl Store {
             if races == RACES_MAX {
                 return Ok(kept);
             }
-            let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+            let (lease, _) = grant(&self.link, ttl_s, call).await?;
             let put = TxnOp::put(key.as_str(), &*found.value, Some(PutOptions::new().with_lease(lease)));
-            match self.replace(op, &key, found.is_same(&key), [put], give_up).await? {
+            match self.replace(&key, found.is_same(&key), [put], call).await? {
                 Ended::Done => return Ok(kept),
                 Ended::Instead(other) | Ended::Unclear(other) => (seen, races) = (other, races + 1),
             }
         }
         let other = seen.as_ref().and_then(Found::view);
-        Ok(Adopted::Lost(self.cause(op, &claim.name, claim.token, other, give_up).await))
+        Ok(Adopted::Lost(self.cause(&claim.name, claim.token, other, call).await))
     }
 }

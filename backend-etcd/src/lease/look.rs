@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use etcd_client::LeaseTimeToLiveOptions;
-use leasehold_core::{BackendError, BootTime, Inspection, LeaseName, Mode};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, Inspection, LeaseName, Mode};
 
 use crate::core::{Found, Store};
 use crate::error::{Does, Failure};
@@ -14,11 +15,11 @@ impl Store {
     pub(crate) async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         const OP: &str = "inspect";
         self.link.refuse_closed(OP)?;
-        let give_up = self.link.give_up(Duration::MAX);
-        let sight = self.sight(OP, name, None, Mode::Exclusive, give_up).await?;
+        let call = self.link.begin(OP);
+        let sight = self.sight(name, None, Mode::Exclusive, call).await?;
         let mut inspection = match sight.holder {
             Some(found) => {
-                let left = self.left(OP, found.lease, give_up).await?;
+                let left = self.left(found.lease, call).await?;
                 shown(name.clone(), &found, left)
             }
             None => Inspection::free(name.clone()),
@@ -29,16 +30,11 @@ impl Store {
     }
 
     /// How long an etcd lease lives at most unless it is renewed; none for a key without one.
-    pub(crate) async fn left(
-        &self,
-        op: &'static str,
-        lease: i64,
-        give_up: BootTime,
-    ) -> Result<Option<Duration>, BackendError> {
+    pub(crate) async fn left(&self, lease: i64, call: Call<'_>) -> Result<Option<Duration>, BackendError> {
         if lease == 0 {
             return Ok(None);
         }
-        let look = self.link.call(op, Does::Read, give_up, |client| {
+        let look = self.link.call(Does::Read, call, |client| {
             let mut leases = client.lease_client();
             async move { leases.time_to_live(lease, Some(LeaseTimeToLiveOptions::new())).await }
         });
@@ -50,7 +46,7 @@ impl Store {
                 Ok(Some(Duration::from_secs(left.min(granted))))
             }
             Err(Failure::LeaseGone) => Ok(Some(Duration::ZERO)),
-            Err(failure) => Err(failure.into_error(op)),
+            Err(failure) => Err(failure.into_error(call.op())),
         }
     }
 }

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BootTime, ErrorKind};
 
 use crate::conn::link::{Link, finish};
@@ -37,14 +38,13 @@ pub(crate) struct Evidence {
 /// Has the proxy renew a lease, and asks the leader how long it has left.
 pub(crate) async fn keep_alive(
     link: &Arc<Link>,
-    op: &'static str,
     (id, granted): (i64, Duration),
-    give_up: BootTime,
+    call: Call<'_>,
 ) -> Result<Evidence, Failure> {
-    let is_triggered = trigger(link, id, give_up).await;
+    let is_triggered = trigger(link, id, call).await;
     // Also without an answer to the trigger: this call notices a lease that is gone, and a connection that is dead.
     let asked = link.now();
-    let answer = link.call(op, Does::Read, give_up, |client| {
+    let answer = link.call(Does::Read, call, |client| {
         let mut leases = client.lease_client();
         async move { leases.time_to_live(id, None).await }
     });
@@ -53,18 +53,18 @@ pub(crate) async fn keep_alive(
     // The leader rounds down. A member that has just lost its leadership reports more than the ttl.
     let Some(anchor) = granted.checked_sub(left).filter(|_| is_triggered).map(|age| asked - age) else {
         let message = "the gRPC proxy did not renew the lease in time; retry it";
-        return Err(ERRORS.refused(op, ErrorKind::Unavailable, message).into());
+        return Err(ERRORS.refused(call.op(), ErrorKind::Unavailable, message).into());
     };
     Ok(Evidence { asked, anchor, term: answer.header().map_or(0, |header| header.raft_term()) })
 }
 
 /// Not by [`Link::call`], which would take the proxy's delay for a silent member.
-async fn trigger(link: &Link, id: i64, give_up: BootTime) -> bool {
+async fn trigger(link: &Link, id: i64, call: Call<'_>) -> bool {
     let Some(mut leases) = link.members.current().map(|conn| conn.client.lease_client()) else {
         return false;
     };
     link.count();
-    let until = give_up.min(link.now() + TRIGGER_WITHIN);
+    let until = call.first_deadline().min(link.now() + TRIGGER_WITHIN);
     let Some(Ok((keeper, answers))) = link.context.timeout_at(until, leases.keep_alive(id)).await else {
         return false;
     };

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{PutOptions, Txn, TxnOp, TxnOpResponse};
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::turns::Priority;
 use leasehold_core::{
-    BackendError, BootTime, Claim, Effect, ErrorKind, HolderInfo, LeaseName, Mode, OwnerId, ReleaseRequest,
-    Released,
+    BackendError, Claim, Effect, ErrorKind, HolderInfo, LeaseName, Mode, OwnerId, ReleaseRequest, Released,
 };
 
 use crate::core::{Found, Store, TRIES_MAX, found};
@@ -50,13 +50,13 @@ impl Store {
             self.table.ring();
         }
         self.brief.releasing(&claim.owner, &claim.name, || self.link.now());
-        let give_up = self.link.give_up(Duration::MAX);
+        let call = self.link.begin(OP);
         let ending = Ending::begin(self, claim, request.keep_for);
-        let answer = self.end_for_good(request, give_up).await;
+        let answer = self.end_for_good(request, call).await;
         match &answer {
             Ok(_) => {
                 ending.gone();
-                self.end_lingering(OP, &claim.owner, give_up).await;
+                self.end_lingering(&claim.owner, call).await;
             }
             Err(error) if error.effect() == Effect::None => ending.taken_back(),
             // What may be left is ended by the sweeper.
@@ -69,20 +69,20 @@ impl Store {
     async fn end_for_good(
         self: &Arc<Self>,
         request: &ReleaseRequest,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Released, BackendError> {
         let claim = &request.claim;
-        let answer = self.end(request, give_up).await?;
+        let answer = self.end(request, call).await?;
         if !self.is_unclear(&claim.owner) {
             return Ok(answer);
         }
-        match self.bury(OP, &claim.owner, give_up).await {
+        match self.bury(&claim.owner, call).await {
             Ok(()) => {}
             // Nothing can be written: neither can what is late. What comes when that is over is found by the janitor.
             Err(error) if is_full(&error) => return Ok(answer),
             Err(error) => return Err(error.with_unknown_effect()),
         }
-        let again = self.end(request, give_up).await.map_err(BackendError::with_unknown_effect)?;
+        let again = self.end(request, call).await.map_err(BackendError::with_unknown_effect)?;
         self.settled(&claim.owner);
         Ok(if matches!(again, Released::Released) { again } else { answer })
     }
@@ -90,7 +90,7 @@ impl Store {
     async fn end(
         self: &Arc<Self>,
         request: &ReleaseRequest,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Released, BackendError> {
         let claim = &request.claim;
         let key = self.keys.lease(&claim.name);
@@ -98,7 +98,7 @@ impl Store {
         let held = self.table.held(&claim.owner, &claim.name);
         if held.is_none()
             && claim.mode == Mode::Shared
-            && let Some(released) = Box::pin(self.readers(OP, &claim.name, give_up).release(request)).await?
+            && let Some(released) = Box::pin(self.readers(&claim.name, call).release(request)).await?
         {
             return Ok(released);
         }
@@ -107,12 +107,11 @@ impl Store {
         for _ in 0..TRIES_MAX {
             let ended = match compares.take() {
                 Some(compares) if request.keep_for.is_zero() => {
-                    self.delete_with_place(claim, compares, give_up).await?
+                    self.delete_with_place(claim, compares, call).await?
                 }
-                _ => match self.read(OP, &claim.name, give_up).await? {
+                _ => match self.read(&claim.name, call).await? {
                     Some(found) if found.record.is_group() => {
-                        let released =
-                            Box::pin(self.readers(OP, &claim.name, give_up).release(request)).await?;
+                        let released = Box::pin(self.readers(&claim.name, call).release(request)).await?;
                         return Ok(released.unwrap_or(Released::AlreadyReleased));
                     }
                     Some(found) if found.record.owner != Some(claim.owner) => {
@@ -120,9 +119,9 @@ impl Store {
                     }
                     None => return Ok(not_ours(None)),
                     Some(found) if request.keep_for.is_zero() => {
-                        self.delete(OP, &claim.name, found.is_same(&key), None, give_up).await?
+                        self.delete(&claim.name, found.is_same(&key), None, call).await?
                     }
-                    Some(found) => self.keep(OP, &claim.name, found, request.keep_for, give_up).await?,
+                    Some(found) => self.keep(&claim.name, found, request.keep_for, call).await?,
                 },
             };
             match ended {
@@ -133,7 +132,7 @@ impl Store {
                     compares = Some(found.is_same(&key));
                 }
                 Ended::Unclear(_) if !request.keep_for.is_zero() => return Err(maybe_kept(OP)),
-                Ended::Unclear(_) if !had_expired && !self.was_forced(claim, give_up).await? => {
+                Ended::Unclear(_) if !had_expired && !self.was_forced(claim, call).await? => {
                     return Ok(Released::Released);
                 }
                 Ended::Instead(other) | Ended::Unclear(other) => return Ok(not_ours(other)),
@@ -143,8 +142,8 @@ impl Store {
     }
 
     /// Whether a forced release has left its note for this grant.
-    async fn was_forced(&self, claim: &Claim, give_up: BootTime) -> Result<bool, BackendError> {
-        let note = self.note_for(OP, &claim.name, claim.token, give_up).await;
+    async fn was_forced(&self, claim: &Claim, call: Call<'_>) -> Result<bool, BackendError> {
+        let note = self.note_for(&claim.name, claim.token, call).await;
         Ok(note.map_err(BackendError::with_unknown_effect)?.is_some())
     }
 
@@ -153,11 +152,11 @@ impl Store {
         &self,
         claim: &Claim,
         compares: Vec<etcd_client::Compare>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Ended, BackendError> {
         let place = self.places.claim_lingering(&claim.owner);
         let also = place.as_ref().map(|place| TxnOp::txn(removal(&claim.owner, place)));
-        let ended = self.delete(OP, &claim.name, compares, also, give_up).await?;
+        let ended = self.delete(&claim.name, compares, also, call).await?;
         if place.is_some() && matches!(ended, Ended::Done) {
             self.places.remove_left(&claim.owner);
         }
@@ -167,42 +166,40 @@ impl Store {
     /// Deletes a key that is as `compares` say, and applies `also` in the same step.
     pub(crate) async fn delete(
         &self,
-        op: &'static str,
         name: &LeaseName,
         mut compares: Vec<etcd_client::Compare>,
         also: Option<TxnOp>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Ended, BackendError> {
         let key = self.keys.lease(name);
         if leasehold_core::mutant!(EtcdReleaseIgnoresOwner) {
             compares.clear();
         }
         let writes: Vec<TxnOp> = std::iter::once(TxnOp::delete(key.as_str(), None)).chain(also).collect();
-        self.replace(op, &key, compares, writes, give_up).await
+        self.replace(&key, compares, writes, call).await
     }
 
     /// Leaves the name taken without an owner, on a lease of its own.
     pub(crate) async fn keep(
         &self,
-        op: &'static str,
         name: &LeaseName,
         found: Found,
         keep_for: Duration,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Ended, BackendError> {
         let key = self.keys.lease(name);
         let compares = found.is_same(&key);
         // A defect for the tests: the name is freed.
         if leasehold_core::mutant!(EtcdKeptIsFreed) {
-            return self.delete(op, name, compares, None, give_up).await;
+            return self.delete(name, compares, None, call).await;
         }
-        let (lease, put) = self.keeping(op, &key, found.record, keep_for, give_up).await?;
-        match self.replace(op, &key, compares, [put], give_up).await? {
+        let (lease, put) = self.keeping(&key, found.record, keep_for, call).await?;
+        match self.replace(&key, compares, [put], call).await? {
             // An earlier copy of the same request.
             Ended::Unclear(Some(found)) if found.lease == lease => Ok(Ended::Done),
             ended => {
                 if matches!(ended, Ended::Instead(_)) {
-                    revoke(&self.link, op, lease, give_up).await;
+                    revoke(&self.link, lease, call).await;
                 }
                 Ok(ended)
             }
@@ -212,14 +209,13 @@ impl Store {
     /// A new etcd lease, and the write that puts `record` on it without an owner.
     pub(crate) async fn keeping(
         &self,
-        op: &'static str,
         key: &str,
         record: KeyRecord,
         keep_for: Duration,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(i64, TxnOp), BackendError> {
         let ttl_s = seconds(keep_for.min(KEEP_MAX));
-        let (lease, _) = grant(&self.link, op, ttl_s, give_up).await?;
+        let (lease, _) = grant(&self.link, ttl_s, call).await?;
         let record = KeyRecord { owner: None, info: HolderInfo::default(), ttl_s, ..record };
         Ok((lease, TxnOp::put(key, record.to_text(), Some(PutOptions::new().with_lease(lease)))))
     }
@@ -227,19 +223,18 @@ impl Store {
     /// Changes a key, or reads what stands there instead.
     pub(crate) async fn replace(
         &self,
-        op: &'static str,
         key: &str,
         compares: Vec<etcd_client::Compare>,
         then: impl Into<Vec<TxnOp>>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Ended, BackendError> {
         let txn = Txn::new().when(compares).and_then(then).or_else([TxnOp::get(key, None)]);
-        let answered = self.link.write(op, Priority::Release, key, txn, give_up).await.or_error(op)?;
+        let answered = self.link.write(Priority::Release, key, txn, call).await.or_error(call.op())?;
         if answered.response.succeeded() {
             return Ok(Ended::Done);
         }
         let other = match answered.response.op_responses().into_iter().next() {
-            Some(TxnOpResponse::Get(get)) => get.kvs().first().map(|kv| found(op, kv)).transpose(),
+            Some(TxnOpResponse::Get(get)) => get.kvs().first().map(|kv| found(call.op(), kv)).transpose(),
             _ => Ok(None),
         };
         match answered.may_come_again {

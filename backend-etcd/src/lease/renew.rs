@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use etcd_client::{TxnOp, TxnOpResponse};
 use futures_util::future::{join_all, join3};
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::renewals::{Answer, in_order};
 use leasehold_core::{BackendError, BootTime, ErrorKind, LeaseName, LostCause, Mode, RenewAnswer, Renewal};
 
@@ -44,7 +45,7 @@ impl Store {
             return renewals.iter().map(|r| Err(error.clone().with_name(&r.claim.name))).collect();
         }
         let shortest = renewals.iter().map(|renewal| renewal.store_ttl).min().unwrap_or_default();
-        let give_up = self.link.give_up(shortest);
+        let call = self.link.begin_within(OP, shortest);
         let mut shared: BTreeMap<i64, Vec<(usize, Held)>> = BTreeMap::new();
         let mut readers: BTreeMap<(&LeaseName, u64), Vec<usize>> = BTreeMap::new();
         let mut single = Vec::new();
@@ -59,14 +60,14 @@ impl Store {
                 _ => single.push(at),
             }
         }
-        let chunks = shared.into_values().map(|held| self.renew_chunk(renewals, held, give_up));
+        let chunks = shared.into_values().map(|held| self.renew_chunk(renewals, held, call));
         let singles =
-            single.into_iter().map(|at| async move { (at, self.renew_one(&renewals[at], give_up).await) });
+            single.into_iter().map(|at| async move { (at, self.renew_one(&renewals[at], call).await) });
         let leases: BTreeMap<u64, BatchLease> =
             readers.keys().map(|key| (key.1, BatchLease::new())).collect();
         let (anchor, mut groups) = (self.link.now(), Vec::new());
         for ((_, ttl_s), same) in readers {
-            groups.push(self.renew_readers(renewals, same, &leases[&ttl_s], anchor, give_up));
+            groups.push(self.renew_readers(renewals, same, &leases[&ttl_s], anchor, call));
         }
         let (chunks, groups, singles) = join3(join_all(chunks), join_all(groups), join_all(singles)).await;
         in_order(SCHEME, renewals, chunks.into_iter().chain(groups).flatten().chain(singles).collect())
@@ -79,18 +80,18 @@ impl Store {
         same: Vec<usize>,
         lease: &BatchLease,
         anchor: BootTime,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Vec<(usize, Answer)> {
         let Some(first) = same.first().map(|at| &renewals[*at]) else { return Vec::new() };
         let ttl_s = seconds(first.store_ttl);
         let owners: Vec<_> = same.iter().map(|at| renewals[*at].claim.owner).collect();
-        let kept = &self.readers(OP, &first.claim.name, give_up).prolong_with(&owners, ttl_s, lease).await;
+        let kept = &self.readers(&first.claim.name, call).prolong_with(&owners, ttl_s, lease).await;
         let answers = same.into_iter().map(|at| async move {
             let answer = match kept {
                 Ok(kept) if kept.contains_key(&renewals[at].claim.owner) => {
                     Ok(RenewAnswer::Renewed { anchor, ttl: Duration::from_secs(ttl_s), revoke: None })
                 }
-                Ok(_) => self.renew_one(&renewals[at], give_up).await,
+                Ok(_) => self.renew_one(&renewals[at], call).await,
                 Err(error) => Err(unsettled(error.clone())),
             };
             (at, answer)
@@ -103,23 +104,23 @@ impl Store {
         self: &Arc<Self>,
         renewals: &[Renewal],
         held: Vec<(usize, Held)>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Vec<(usize, Answer)> {
         let Some((_, first)) = held.first() else { return Vec::new() };
         let (chunk, asked) = (Arc::clone(&first.chunk), self.link.now());
-        let (anchor, seen) = match self.keep_and_look(&chunk, &held, give_up).await {
+        let (anchor, seen) = match self.keep_and_look(&chunk, &held, call).await {
             Ok(Some(kept)) => kept,
             Err(Failure::LeaseGone) => {
                 let ones = held
                     .into_iter()
-                    .map(|(at, _)| async move { (at, self.renew_one(&renewals[at], give_up).await) });
+                    .map(|(at, _)| async move { (at, self.renew_one(&renewals[at], call).await) });
                 return join_all(ones).await;
             }
             Ok(None) => {
                 // Each key takes two compares.
                 let at_once = (self.link.txn_ops.load(Ordering::Relaxed) / 2).max(1);
                 let moves =
-                    held.chunks(at_once).map(|some| self.renew_elsewhere(renewals, some, asked, give_up));
+                    held.chunks(at_once).map(|some| self.renew_elsewhere(renewals, some, asked, call));
                 return join_all(moves).await.into_iter().flatten().collect();
             }
             Err(Failure::Error(error)) => {
@@ -137,7 +138,7 @@ impl Store {
             let answer = if is_renewed {
                 Ok(RenewAnswer::Renewed { anchor, ttl: chunk.granted, revoke: None })
             } else {
-                self.renew_one(renewal, give_up).await
+                self.renew_one(renewal, call).await
             };
             answers.push((*at, answer));
         }
@@ -150,16 +151,16 @@ impl Store {
         self: &Arc<Self>,
         chunk: &Arc<Chunk>,
         held: &[(usize, Held)],
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<(BootTime, Vec<bool>)>, Failure> {
         if chunk.must_be_left(&self.link) {
             return Ok(None);
         }
         let before = self.tokens.seen();
-        let kept = chunk.keep_alive(&self.link, OP, give_up).await?;
+        let kept = chunk.keep_alive(&self.link, call).await?;
         let gets: Vec<TxnOp> = held.iter().map(|(_, held)| TxnOp::get(held.key.as_str(), None)).collect();
         let mut responses = Vec::with_capacity(held.len());
-        for read in self.link.read_all(OP, give_up, &gets).await? {
+        for read in self.link.read_all(call, &gets).await? {
             self.stale.fetch_add(u64::from(!kept.is_of(read.header())), Ordering::Relaxed);
             let revision = read.header().map_or(0, |header| header.revision());
             // A restored copy is doubted, and the keys tell the rest.
@@ -178,14 +179,14 @@ impl Store {
         renewals: &[Renewal],
         held: &[(usize, Held)],
         asked: BootTime,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Vec<(usize, Answer)> {
         // A key that is being deleted is not written again.
         let moved = if held.iter().any(|(_, held)| held.is_ending) {
             Ok(vec![None; held.len()])
         } else {
             let grants: Vec<_> = held.iter().map(|(at, held)| (&renewals[*at].claim, held)).collect();
-            self.move_together(OP, &grants, asked, give_up).await
+            self.move_together(&grants, asked, call).await
         };
         let moved = match moved {
             Ok(moved) => moved,
@@ -194,25 +195,25 @@ impl Store {
         let answers = held.iter().zip(moved).map(|((at, _), moved)| async move {
             match moved {
                 Some((anchor, ttl)) => (*at, Ok(RenewAnswer::Renewed { anchor, ttl, revoke: None })),
-                None => (*at, self.renew_one(&renewals[*at], give_up).await),
+                None => (*at, self.renew_one(&renewals[*at], call).await),
             }
         });
         join_all(answers).await
     }
 
     /// One renewal by itself.
-    async fn renew_one(self: &Arc<Self>, renewal: &Renewal, give_up: BootTime) -> Answer {
+    async fn renew_one(self: &Arc<Self>, renewal: &Renewal, call: Call<'_>) -> Answer {
         let (claim, ttl_s) = (&renewal.claim, seconds(renewal.store_ttl));
         let is_ending = self.table.held(&claim.owner, &claim.name).map(|held| held.is_ending);
         if is_ending == Some(true) {
             return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
         }
         let adopted = match renewal.is_joint {
-            true => self.renew_joint(OP, claim, give_up).await,
-            false => match self.adopt(OP, claim, ttl_s, give_up).await {
+            true => self.renew_joint(claim, call).await,
+            false => match self.adopt(claim, ttl_s, call).await {
                 // No exclusive grant of this process, so perhaps a reader, whatever the claim's mode says.
                 Ok(Adopted::Lost(cause)) if is_ending.is_none() => {
-                    Box::pin(self.readers(OP, &claim.name, give_up).renew(claim, ttl_s, cause)).await
+                    Box::pin(self.readers(&claim.name, call).renew(claim, ttl_s, cause)).await
                 }
                 adopted => adopted,
             },

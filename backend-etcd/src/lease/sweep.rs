@@ -84,15 +84,15 @@ impl Store {
     /// Deletes the key, or puts it anew without an owner.
     async fn end_once(&self, due: &Due) -> Result<(), BackendError> {
         const OP: &str = "end";
-        let give_up = self.link.give_up(due.held.chunk.granted);
+        let call = self.link.begin_within(OP, due.held.chunk.granted);
         let mut compares = is_same(&due.held.key, due.held.modified, &due.held.value);
         for _ in 0..TRIES_MAX {
             let ended = if due.keep_for.is_zero() {
-                self.delete(OP, &due.name, std::mem::take(&mut compares), None, give_up).await
+                self.delete(&due.name, std::mem::take(&mut compares), None, call).await
             } else {
-                match self.read(OP, &due.name, give_up).await {
+                match self.read(&due.name, call).await {
                     Ok(Some(found)) if found.record.owner == Some(due.owner) => {
-                        self.keep(OP, &due.name, found, due.keep_for, give_up).await
+                        self.keep(&due.name, found, due.keep_for, call).await
                     }
                     Ok(other) => Ok(Ended::Instead(other)),
                     Err(error) => Err(error),

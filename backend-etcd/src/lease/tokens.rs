@@ -25,7 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse};
-use leasehold_core::{BackendError, BootTime, Token};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, Token};
 use parking_lot::Mutex;
 
 use crate::SCHEME;
@@ -165,9 +166,8 @@ impl Tokens {
     pub(crate) async fn known(
         &self,
         link: &Arc<Link>,
-        op: &'static str,
         floor: Option<Token>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Known, BackendError> {
         let cached = {
             let state = self.state.lock();
@@ -181,34 +181,29 @@ impl Tokens {
         if let Some(known) = cached.filter(|known| floor.is_none_or(|floor| known.exceeds(floor))) {
             return Ok(known);
         }
-        self.lift(link, op, give_up, Ahead::Refused, |meta, revision| raised(meta, revision, floor)).await
+        self.lift(link, call, Ahead::Refused, |meta, revision| raised(meta, revision, floor)).await
     }
 
     /// Looks at epoch and base, and makes their key where it is missing.
-    pub(crate) async fn look(
-        &self,
-        link: &Arc<Link>,
-        op: &'static str,
-        give_up: BootTime,
-    ) -> Result<(), BackendError> {
-        self.lift(link, op, give_up, Ahead::Ignored, |meta, _| Some(meta)).await.map(drop)
+    pub(crate) async fn look(&self, link: &Arc<Link>, call: Call<'_>) -> Result<(), BackendError> {
+        self.lift(link, call, Ahead::Ignored, |meta, _| Some(meta)).await.map(drop)
     }
 
     /// Reads epoch and base, and writes what `change` makes of them and of the store's revision.
     pub(crate) async fn lift(
         &self,
         link: &Arc<Link>,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
         ahead: Ahead,
         change: impl Fn(Meta, u64) -> Option<Meta>,
     ) -> Result<Known, BackendError> {
+        let op = call.op();
         for _ in 0..TRIES_MAX {
             let (doubts, before) = {
                 let state = self.state.lock();
                 (state.doubts, state.seen)
             };
-            let read = link.get(op, give_up, &self.key, None).await?;
+            let read = link.get(call, &self.key, None).await?;
             let revision = read.header().map_or(0, |header| header.revision());
             // What is below the revision of before is a restored copy. It is what is looked at here: no doubt of it.
             let doubts = doubts + u64::from(self.saw(revision, before).is_err());
@@ -225,7 +220,7 @@ impl Tokens {
                 return Ok(Known { meta, modified: found.map_or(0, |(_, modified)| modified), revision });
             }
             let told_us = if meta.base < SET_SINCE {
-                servers_clock(link, op, give_up).await.filter(|told_us| *told_us >= SET_SINCE)
+                servers_clock(link, call).await.filter(|told_us| *told_us >= SET_SINCE)
             } else {
                 Some(meta.base.saturating_add(counted))
             };
@@ -262,7 +257,7 @@ impl Tokens {
                 .when(same)
                 .and_then([TxnOp::put(self.key.as_str(), text.as_str(), None)])
                 .or_else([TxnOp::get(self.key.as_str(), None)]);
-            let answered = link.txn(op, Does::Guarded, give_up, txn).await.or_error(op)?;
+            let answered = link.txn(Does::Guarded, call, txn).await.or_error(op)?;
             let written = answered.value;
             // The first copy of a resent write was applied. Another round would apply `change` twice.
             if answered.may_come_again

@@ -56,11 +56,10 @@ impl EtcdWatcher {
         let (link, keys) = (&self.store.link, &self.store.keys);
         let watches: Vec<_> = Span::cover(&self.names).iter().map(|span| span.watch(keys)).collect();
         let Some(((key, options), others)) = watches.split_first() else { return Ok(None) };
-        let give_up = link.give_up(Duration::MAX);
-        let (mut stream, first, conn) =
-            open_watch(link, OP, key, options.clone(), give_up).await.or_error(OP)?;
+        let call = link.begin(OP);
+        let (mut stream, first, conn) = open_watch(link, key, options.clone(), call).await.or_error(OP)?;
         let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
-        if link.context.timeout_at(give_up, add(&mut stream, others)).await.flatten().is_none() {
+        if link.context.timeout_at(call.deadline(), add(&mut stream, others)).await.flatten().is_none() {
             return Ok(None);
         }
         // A range can contain other names.

@@ -26,10 +26,10 @@ use etcd_client::{
     Compare, CompareOp, GetOptions, PutOptions, SortOrder, SortTarget, Txn, TxnOp, TxnOpResponse, TxnResponse,
 };
 use futures_util::future::join_all;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::slept_until;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, HolderView, LeaseName, Mode,
-    OwnerId, Token,
+    AcquireRequest, BackendError, Contention, Effect, ErrorKind, HolderView, LeaseName, Mode, OwnerId, Token,
 };
 
 use crate::conn::link::backlog::Applied;
@@ -189,15 +189,14 @@ impl Store {
     /// Looks at a name, which writes nothing.
     pub(crate) async fn sight(
         &self,
-        op: &'static str,
         name: &LeaseName,
         place: Option<&Place>,
         mode: Mode,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Sight, BackendError> {
         let look = Txn::new().and_then(self.sights(name, place, mode));
-        let answer = Applied::from(self.link.txn(op, Does::Read, give_up, look).await.or_error(op)?);
-        Sight::of(op, &answer.response, answer.revision)
+        let answer = Applied::from(self.link.txn(Does::Read, call, look).await.or_error(call.op())?);
+        Sight::of(call.op(), &answer.response, answer.revision)
     }
 
     /// What an acquire compares so that nobody is passed over.
@@ -222,16 +221,15 @@ impl Store {
     /// Why it does not; a place that stands all the same is deleted in the end.
     pub(crate) async fn stand(
         self: &Arc<Self>,
-        op: &'static str,
         request: &AcquireRequest,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
         if self.places.of(&request.owner, &request.name, self.link.now()).is_some() {
             return Ok(());
         }
         let asking = self.asking(request.owner);
         let mut may_come_again = false;
-        let answer = self.stand_anew(op, request, give_up, &mut may_come_again).await;
+        let answer = self.stand_anew(request, call, &mut may_come_again).await;
         let is_unknown = answer.as_ref().is_err_and(|error| error.effect() == Effect::Unknown);
         if !is_unknown && !may_come_again {
             asking.settled();
@@ -241,17 +239,16 @@ impl Store {
 
     async fn stand_anew(
         self: &Arc<Self>,
-        op: &'static str,
         request: &AcquireRequest,
-        give_up: BootTime,
+        call: Call<'_>,
         may_come_again: &mut bool,
     ) -> Result<(), BackendError> {
+        let op = call.op();
         let AcquireRequest { name, owner, .. } = request;
         let ttl_s = seconds(request.store_ttl.min(PLACE_TTL));
         let stem = self.keys.own_places(name, &self.places.client, request.mode);
         for _ in 0..TRIES_MAX {
-            let seat =
-                self.pool.join(&self.link, op, ttl_s, Fresh::Enough, self.tokens.key(), give_up).await?;
+            let seat = self.pool.join(&self.link, ttl_s, Fresh::Enough, self.tokens.key(), call).await?;
             self.look_after(&seat.chunk);
             let mut place = self.places.begin(*owner, name, &stem, seat, self.link.now());
             let key = place.key.clone();
@@ -267,7 +264,7 @@ impl Store {
                 ])
                 .and_then([vec![put], self.sights(name, Some(&place), request.mode)].concat())
                 .or_else([TxnOp::get(key.as_str(), None)]);
-            let answer = match self.link.txn(op, Does::Guarded, give_up, txn).await {
+            let answer = match self.link.txn(Does::Guarded, call, txn).await {
                 Ok(answered) => {
                     *may_come_again |= answered.may_come_again;
                     answered.value
@@ -311,7 +308,7 @@ impl Store {
             }
             // One that was left, and that is still being deleted.
             self.places.remove(owner);
-            self.unstand(op, owner, &Place { created, ..place }, give_up).await?;
+            self.unstand(owner, &Place { created, ..place }, call).await?;
         }
         Err(ERRORS.busy(op))
     }
@@ -319,18 +316,17 @@ impl Store {
     /// Deletes a place.
     pub(super) async fn unstand(
         &self,
-        op: &'static str,
         owner: &OwnerId,
         place: &Place,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
-        self.link.txn(op, Does::Guarded, give_up, removal(owner, place)).await.map(drop).or_error(op)
+        self.link.txn(Does::Guarded, call, removal(owner, place)).await.map(drop).or_error(call.op())
     }
 
     /// Deletes the place that the owner's grant has left, if any. After a failure the sweeper does.
-    pub(crate) async fn end_lingering(&self, op: &'static str, owner: &OwnerId, give_up: BootTime) {
+    pub(crate) async fn end_lingering(&self, owner: &OwnerId, call: Call<'_>) {
         if let Some(place) = self.places.claim_lingering(owner)
-            && self.unstand(op, owner, &place, give_up).await.is_ok()
+            && self.unstand(owner, &place, call).await.is_ok()
         {
             self.places.remove_left(owner);
         }
@@ -346,8 +342,8 @@ impl Store {
                     if chunk.must_be_left(&self.link) {
                         continue;
                     }
-                    let give_up = self.link.give_up(chunk.granted / 4);
-                    if let Err(Failure::LeaseGone) = chunk.keep_alive(&self.link, op, give_up).await {
+                    let call = self.link.begin_within(op, chunk.granted / 4);
+                    if let Err(Failure::LeaseGone) = chunk.keep_alive(&self.link, call).await {
                         return;
                     }
                     if chunk.is_retired() {
@@ -375,14 +371,14 @@ impl Store {
         owner: &OwnerId,
         place: &Place,
     ) -> Result<bool, BackendError> {
-        let give_up = self.link.give_up(place.chunk.granted / 4);
+        let call = self.link.begin_within(op, place.chunk.granted / 4);
         let (ttl_s, probe) = (place.chunk.ttl_s, self.tokens.key());
-        let seat = self.pool.join(&self.link, op, ttl_s, Fresh::Enough, probe, give_up).await?;
+        let seat = self.pool.join(&self.link, ttl_s, Fresh::Enough, probe, call).await?;
         let on_lease = PutOptions::new().with_lease(seat.chunk.id);
         let txn = Txn::new()
             .when([Compare::create_revision(place.key.as_str(), CompareOp::Equal, place.created)])
             .and_then([TxnOp::put(place.key.as_str(), place_value(owner), Some(on_lease))]);
-        match self.link.txn(op, Does::Guarded, give_up, txn).await {
+        match self.link.txn(Does::Guarded, call, txn).await {
             Ok(answered) if answered.value.succeeded() => {
                 self.places.moved(owner, place.created, seat);
                 Ok(true)
@@ -398,10 +394,10 @@ impl Store {
     }
 
     /// Deletes all places, as far as time allows: when the backend is closed.
-    pub(crate) async fn leave_all(&self, op: &'static str, give_up: BootTime) {
+    pub(crate) async fn leave_all(&self, call: Call<'_>) {
         let places = self.places.close();
         // What stays runs out by itself.
-        join_all(places.iter().map(|(owner, place)| self.unstand(op, owner, place, give_up))).await;
+        join_all(places.iter().map(|(owner, place)| self.unstand(owner, place, call))).await;
     }
 }
 
@@ -418,8 +414,8 @@ pub(crate) fn removal(owner: &OwnerId, place: &Place) -> Txn {
 pub(crate) async fn leave(store: Weak<Store>, places: Vec<(OwnerId, Place)>) {
     let Some(store) = store.upgrade() else { return };
     let leaving = places.iter().map(async |(owner, place)| {
-        let give_up = store.link.give_up(place.chunk.granted);
-        if store.unstand("leave", owner, place, give_up).await.is_ok() {
+        let call = store.link.begin_within("leave", place.chunk.granted);
+        if store.unstand(owner, place, call).await.is_ok() {
             store.places.remove_left(owner);
         }
     });

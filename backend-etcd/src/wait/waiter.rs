@@ -29,9 +29,10 @@ use std::time::Duration;
 
 use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, WatchResponseStream};
 use futures_util::future::{Either, select};
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Contention, ErrorKind, Mode, PollWaiter, Waiter, async_trait,
+    AcquireRequest, BackendError, Contention, ErrorKind, Mode, PollWaiter, Waiter, async_trait,
 };
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
@@ -87,7 +88,7 @@ impl EtcdWaiter {
     /// Stands in line.
     pub(crate) async fn new(store: &Arc<Store>, request: &AcquireRequest) -> Result<Self, BackendError> {
         store.link.refuse_closed(OP)?;
-        let give_up = store.link.give_up(Duration::MAX);
+        let call = store.link.begin(OP);
         // Made first, so that its drop removes the place if this call is cancelled.
         let mut waiter = EtcdWaiter {
             store: Arc::clone(store),
@@ -97,12 +98,12 @@ impl EtcdWaiter {
             was_notified: false,
             is_first: false,
         };
-        store.stand(OP, request, give_up).await?;
+        store.stand(request, call).await?;
         if let Some(place) = store.places.of(&request.owner, &request.name, store.link.now())
             && let Position::After(before) = &place.position
         {
             // After a failure, the first wait tries again.
-            waiter.watch = waiter.open(before, &place, give_up).await.unwrap_or_default();
+            waiter.watch = waiter.open(before, &place, call).await.unwrap_or_default();
         }
         Ok(waiter)
     }
@@ -116,11 +117,11 @@ impl EtcdWaiter {
         let store = Arc::clone(&self.store);
         let (owner, name) = (self.request.owner, self.request.name.clone());
         for _ in 0..TRIES_MAX {
-            let give_up = store.link.give_up(Duration::MAX);
-            store.stand(OP, &self.request, give_up).await?;
+            let call = store.link.begin(OP);
+            store.stand(&self.request, call).await?;
             let Some(mut place) = store.places.of(&owner, &name, store.link.now()) else { return Ok(false) };
             if place.position == Position::Unknown {
-                let sight = store.sight(OP, &name, Some(&place), self.request.mode, give_up).await?;
+                let sight = store.sight(&name, Some(&place), self.request.mode, call).await?;
                 place.position = sight.position(&owner, &place, &store.keys.lease(&name));
                 store.places.set_position(&owner, place.position.clone());
             }
@@ -135,7 +136,7 @@ impl EtcdWaiter {
                 }
                 return Ok(true);
             }
-            self.watch = self.open(before, &place, give_up).await?;
+            self.watch = self.open(before, &place, call).await?;
             if self.is_reader() && self.watch.is_some() {
                 return Ok(false);
             }
@@ -152,7 +153,7 @@ impl EtcdWaiter {
         &self,
         before: &Before,
         place: &Place,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Watch>, BackendError> {
         // A read must follow: the key may end before the watch begins, and the read renews a login that has run out.
         if !leasehold_core::mutant!(EtcdWatchFromNow) {
@@ -163,7 +164,7 @@ impl EtcdWaiter {
             false => WatchOptions::new().with_filters([WatchFilterType::NoPut]),
         };
         let link = &self.store.link;
-        let opening = open_watch(link, OP, &before.key, options.clone(), give_up).await;
+        let opening = open_watch(link, &before.key, options.clone(), call).await;
         let (stream, first, conn) = opening.or_error(OP)?;
         let Some(first) = first.filter(|first| first.created() && !first.canceled()) else { return Ok(None) };
         // A proxy acknowledges without a revision, and a restored server with an earlier one.
@@ -281,7 +282,10 @@ impl Waiter for EtcdWaiter {
         self.watch = None;
         // After a failure, dropping the waiter hands the entry to the sweeper.
         if let Some(place) = store.places.of(owner, &self.request.name, store.link.now())
-            && store.unstand("leave", owner, &place, store.link.give_up(place.chunk.granted)).await.is_ok()
+            && store
+                .unstand(owner, &place, store.link.begin_within("leave", place.chunk.granted))
+                .await
+                .is_ok()
         {
             store.places.remove(owner);
         }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use etcd_client::{Txn, TxnOp, TxnResponse};
-use leasehold_core::BootTime;
+use leasehold_backend_common::call::Call;
 
 use crate::conn::link::Link;
 use crate::error::{Does, Failure, is_too_many_ops};
@@ -13,14 +13,13 @@ impl Link {
     /// `--max-txn-ops`, so the batch size is halved for good whenever a transaction is refused for it.
     pub(crate) async fn read_all(
         &self,
-        op: &'static str,
-        give_up: BootTime,
+        call: Call<'_>,
         mut reads: &[TxnOp],
     ) -> Result<Vec<TxnResponse>, Failure> {
         let mut responses = Vec::new();
         while !reads.is_empty() {
             let (batch, rest) = reads.split_at(reads.len().min(self.txn_ops.load(Ordering::Relaxed)));
-            match self.txn(op, Does::Read, give_up, Txn::new().and_then(batch)).await {
+            match self.txn(Does::Read, call, Txn::new().and_then(batch)).await {
                 Ok(answered) => {
                     responses.push(answered.value);
                     reads = rest;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::turns::Priority;
-use leasehold_core::{BackendError, BootTime, Effect};
+use leasehold_core::{BackendError, Effect};
 use tokio::sync::oneshot;
 
 use crate::SCHEME;
@@ -42,20 +42,27 @@ impl Link {
     /// Sends a guarded transaction that concerns one name, whose lease key is `key`.
     pub(crate) async fn write(
         self: &Arc<Self>,
-        op: &'static str,
         priority: Priority,
         key: &str,
         txn: Txn,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Applied, Failure> {
+        let op = call.op();
         let (pace, permit) = (&self.members.pace, self.combiner.direct());
         // On a slow link, the backlog can take seconds.
         if permit.is_some() || (priority == Priority::Release && !pace.allowance().is_zero()) {
-            return self.txn(op, Does::Guarded, give_up, txn).await.map(Applied::from);
+            return self.txn(Does::Guarded, call, txn).await.map(Applied::from);
         }
         let (started, (reply, mut replied)) = (self.now(), oneshot::channel());
         let (admit, mut admitted) = oneshot::channel();
-        if self.combiner.push(Queued { op, key: key.to_owned(), txn, give_up, admit: Some(admit), reply }) {
+        if self.combiner.push(Queued {
+            op,
+            key: key.to_owned(),
+            txn,
+            give_up: call.first_deadline(),
+            admit: Some(admit),
+            reply,
+        }) {
             let link = Arc::clone(self);
             self.context.io().spawn(async move {
                 while let Some(calls) = pop(&link.combiner) {
@@ -63,7 +70,6 @@ impl Link {
                 }
             });
         }
-        let call = Call::until(pace, give_up);
         let reply = match call.queue(priority, &mut replied).await {
             Ok(reply) => Some(reply),
             Err(unserved) => {
@@ -80,10 +86,8 @@ impl Link {
         match reply {
             Some(Ok(Reply::Applied(applied))) => Ok(*applied),
             Some(Ok(Reply::Failed(error))) => Err(error.into()),
-            Some(Ok(Reply::SendAlone(txn))) => {
-                self.txn(op, Does::Guarded, give_up, *txn).await.map(Applied::from)
-            }
-            _ if self.now() < give_up => Err(stopped(op, Does::Guarded).into()),
+            Some(Ok(Reply::SendAlone(txn))) => self.txn(Does::Guarded, call, *txn).await.map(Applied::from),
+            _ if self.now() < call.first_deadline() => Err(stopped(op, Does::Guarded).into()),
             _ => Err(timed_out(op, Does::Guarded, self.now().since(started)).into()),
         }
     }
@@ -93,7 +97,7 @@ impl Link {
         let Some(last) = calls.iter().max_by_key(|call| call.give_up) else { return };
         let nested: Vec<TxnOp> = calls.iter().map(|call| TxnOp::txn(call.txn.clone())).collect();
         // A caller that has gone treats the outcome as unknown, so replies may be dropped.
-        match self.txn(last.op, Does::Guarded, last.give_up, Txn::new().and_then(nested)).await {
+        match self.txn(Does::Guarded, self.until(last.op, last.give_up), Txn::new().and_then(nested)).await {
             Ok(answered) => {
                 let Applied { response, revision, may_come_again } = answered.into();
                 for (call, response) in calls.into_iter().zip(response.op_responses()) {

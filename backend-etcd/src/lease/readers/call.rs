@@ -1,7 +1,8 @@
 //! What all calls on the readers of a name have in common.
 
 use etcd_client::{Compare, Txn, TxnOp};
-use leasehold_core::{BackendError, BootTime, LeaseName, Mode};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, LeaseName, Mode};
 
 use crate::conn::link::backlog::Applied;
 use crate::core::Store;
@@ -12,13 +13,12 @@ use crate::wait::line::Sight;
 /// One call on the readers of a name.
 pub(crate) struct Readers<'a> {
     pub(super) store: &'a Store,
-    pub(super) op: &'static str,
     pub(super) name: &'a LeaseName,
     /// The key of the name's record.
     pub(super) key: String,
     /// What the keys of its readers begin with.
     pub(super) stem: String,
-    pub(super) give_up: BootTime,
+    pub(super) call: Call<'a>,
 }
 
 /// What a conditional write came to.
@@ -30,15 +30,15 @@ pub(super) struct Changed {
 }
 
 impl Store {
-    pub(crate) fn readers<'a>(&'a self, op: &'static str, name: &'a LeaseName, end: BootTime) -> Readers<'a> {
+    pub(crate) fn readers<'a>(&'a self, name: &'a LeaseName, call: Call<'a>) -> Readers<'a> {
         let (key, stem) = (self.keys.lease(name), self.keys.readers(name));
-        Readers { store: self, op, name, key, stem, give_up: end }
+        Readers { store: self, name, key, stem, call }
     }
 }
 
 impl Readers<'_> {
     pub(crate) async fn look(&self) -> Result<Sight, BackendError> {
-        self.store.sight(self.op, self.name, None, Mode::Shared, self.give_up).await
+        self.store.sight(self.name, None, Mode::Shared, self.call).await
     }
 
     /// The reads of [`Readers::look`].
@@ -47,15 +47,16 @@ impl Readers<'_> {
     }
 
     pub(super) async fn new_lease(&self, ttl_s: u64) -> Result<i64, BackendError> {
-        Ok(grant(&self.store.link, self.op, ttl_s, self.give_up).await?.0)
+        Ok(grant(&self.store.link, ttl_s, self.call).await?.0)
     }
 
     /// Applies `writes`, or else looks at the name.
     pub(super) async fn change(&self, when: Vec<Compare>, writes: Vec<TxnOp>) -> Result<Changed, Failure> {
         let txn = Txn::new().when(when).and_then(writes).or_else(self.looks());
         let Applied { response, revision, may_come_again } =
-            self.store.link.txn(self.op, Does::Guarded, self.give_up, txn).await?.into();
-        let sight = Sight::of(self.op, &response, revision).map_err(BackendError::with_unknown_effect)?;
+            self.store.link.txn(Does::Guarded, self.call, txn).await?.into();
+        let sight =
+            Sight::of(self.call.op(), &response, revision).map_err(BackendError::with_unknown_effect)?;
         Ok(Changed { is_done: response.succeeded(), may_come_again, sight })
     }
 }

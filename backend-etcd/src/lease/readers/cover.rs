@@ -51,7 +51,7 @@ impl Readers<'_> {
                 Err(Failure::Error(error)) => return Err(error),
             };
         }
-        Err(ERRORS.busy(self.op))
+        Err(ERRORS.busy(self.call.op()))
     }
 
     /// An etcd lease that outlives the deadlines of all readers, if there are any.
@@ -65,7 +65,7 @@ impl Readers<'_> {
             if most_s > ttl_s && at < LOOKS_MAX {
                 // Only an upper bound, because a new leader restarts it. Zero may come from a member that has not heard of
                 // the lease yet.
-                let left = self.store.left(self.op, reader.lease, self.give_up).await?;
+                let left = self.store.left(reader.lease, self.call).await?;
                 most_s = left.filter(|left| !left.is_zero()).map_or(most_s, seconds).min(most_s);
             }
             ttl_s = ttl_s.max(most_s);

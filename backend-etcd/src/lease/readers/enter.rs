@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, TxnOp};
+use leasehold_backend_common::call::Call;
 use leasehold_core::{AcquireRequest, Attempt, BackendError, BootTime, Grant, Mode, ReleaseRequest, Token};
 
 use crate::SCHEME;
@@ -25,24 +26,24 @@ impl Store {
     pub(crate) async fn attempt_shared(
         self: &Arc<Self>,
         request: &AcquireRequest,
-        give_up: BootTime,
+        call: Call<'_>,
         may_come_again: &mut bool,
     ) -> Result<Attempt, BackendError> {
         let (name, owner, ttl_s) = (&request.name, request.owner, seconds(request.store_ttl));
-        let readers = self.readers(OP, name, give_up);
+        let readers = self.readers(name, call);
         for round in 0..ROUNDS_MAX {
             let now = self.link.now();
             let (place, mut joins) = (self.places.of(&owner, name, now), None);
             let mut granted = None;
             if round > 0 || place.is_some() || self.contended.is_met(name, now) {
-                let mut sight = self.sight(OP, name, place.as_ref(), Mode::Shared, give_up).await?;
+                let mut sight = self.sight(name, place.as_ref(), Mode::Shared, call).await?;
                 sight.may_join &= sight.group().is_some_and(|group| request.token_floor < Some(group.token));
                 if sight.may_join && sight.readers.iter().any(|reader| reader.record.owner == owner) {
                     let Some(token) = readers.prolong(&[owner], ttl_s).await?.remove(&owner) else {
                         continue;
                     };
                     granted = Some((token, now));
-                } else if let Some(refusal) = self.refuse(request, place.as_ref(), &sight, give_up).await? {
+                } else if let Some(refusal) = self.refuse(request, place.as_ref(), &sight, call).await? {
                     return Ok(refusal);
                 } else if sight.may_join && sight.readers.is_empty() {
                     // Its readers have expired, and their token with them.
@@ -87,8 +88,8 @@ impl Readers<'_> {
         joins: Option<(String, Sight)>,
         may_come_again: &mut bool,
     ) -> Result<Option<(Token, BootTime)>, BackendError> {
-        let (Readers { store, name, give_up, .. }, ttl_s) = (self, seconds(request.store_ttl));
-        let known = store.tokens.known(&store.link, OP, request.token_floor, *give_up).await?;
+        let (Readers { store, name, call, .. }, ttl_s) = (self, seconds(request.store_ttl));
+        let known = store.tokens.known(&store.link, request.token_floor, *call).await?;
         if known.meta.is_sealed() {
             return Err(ERRORS.exhausted(OP));
         }
@@ -115,7 +116,7 @@ impl Readers<'_> {
             (now, [vec![own], self.looks()].concat())
         } else {
             // As old as a shared etcd lease may be when an exclusive grant joins it.
-            let (lease, anchor) = store.joint_lease(OP, ttl_s, request.store_ttl / 4, *give_up).await?;
+            let (lease, anchor) = store.joint_lease(ttl_s, request.store_ttl / 4, *call).await?;
             compares.push(is_absent(&self.key));
             let record = KeyRecord::of_group(&request.owner, known.meta, ttl_s, acquired_ms);
             let own = ReaderRecord::new(request, 0, acquired_ms).put_alone(&self.stem, lease);

@@ -26,7 +26,7 @@ impl Readers<'_> {
             let compares =
                 [is_group_of(&self.key, owner), is_key_of(&own, owner), is_alone(&self.stem, &own)];
             let deletes = vec![TxnOp::delete(own, None), TxnOp::delete(self.key.as_str(), None)];
-            match self.change(compares.concat(), deletes).await.or_error(self.op)? {
+            match self.change(compares.concat(), deletes).await.or_error(self.call.op())? {
                 changed if changed.is_done => return Ok(Some(Released::Released)),
                 changed => (changed.sight, changed.may_come_again),
             }
@@ -37,7 +37,7 @@ impl Readers<'_> {
         if sight.holder.as_ref().is_some_and(|found| found.record.owner == Some(*owner)) {
             return Ok(None);
         } else if was_resent && own.is_empty() {
-            return Err(resent(self.op));
+            return Err(resent(self.call.op()));
         }
         Ok(Some(match self.dismiss(sight, Some(own), request.keep_for, None).await? {
             // Readers with the same token have only outlasted it.
@@ -77,11 +77,11 @@ impl Readers<'_> {
         keep_for: Duration,
         note: Option<TxnOp>,
     ) -> Result<Released, BackendError> {
-        let Readers { store, op, key, stem, give_up, .. } = self;
+        let (Readers { store, key, stem, call, .. }, op) = (self, self.call.op());
         let Some(group) = sight.group().cloned() else { return Ok(not_ours(sight.holder)) };
         let (mut end, mut kept) = (TxnOp::delete(key.as_str(), None), None);
         if !keep_for.is_zero() {
-            let (lease, put) = store.keeping(op, key, group.record.clone(), keep_for, *give_up).await?;
+            let (lease, put) = store.keeping(key, group.record.clone(), keep_for, *call).await?;
             (end, kept) = (put, Some(lease));
         }
         let place_lease = kept.filter(|_| note.is_some());
@@ -110,7 +110,7 @@ impl Readers<'_> {
         if let Some(lease) =
             kept.filter(|lease| !has_place && sight.holder.as_ref().is_none_or(|it| it.lease != *lease))
         {
-            revoke(&store.link, op, lease, *give_up).await;
+            revoke(&store.link, lease, *call).await;
         }
         let (by, left) = (sight.shown_holder(), readers.iter().flatten().next());
         let outlasts = |a: &Reader, b: &Reader| a.record.ttl_s >= b.record.ttl_s && a.modified >= b.modified;

@@ -62,14 +62,9 @@ impl Readers<'_> {
             };
             let (moves, mut sent) = (own.into_iter().map(moved).collect::<Vec<_>>(), Vec::new());
             for some in moves.chunks(MOVES_AT_ONCE) {
-                sent.push(self.store.link.txn(
-                    self.op,
-                    Does::Guarded,
-                    self.give_up,
-                    Txn::new().and_then(some),
-                ));
+                sent.push(self.store.link.txn(Does::Guarded, self.call, Txn::new().and_then(some)));
             }
-            try_join_all(sent).await.or_error(self.op).map_err(unknown)?;
+            try_join_all(sent).await.or_error(self.call.op()).map_err(unknown)?;
             sight = self.look().await.map_err(unknown)?;
             let Some(token) = sight.group().map(|group| group.token) else { return Ok(Kept::new()) };
             if sight.readers.iter().filter(is_own).all(|reader| reader.lease == lease) {
@@ -77,7 +72,7 @@ impl Readers<'_> {
                 return Ok(if self.cover(sight, ttl_s).await.map_err(unknown)? { kept } else { Kept::new() });
             }
         }
-        Err(unknown(ERRORS.busy(self.op)))
+        Err(unknown(ERRORS.busy(self.call.op())))
     }
 
     /// Renews a claim that is not the owner of the name's record, and so is `lost` unless it is a reader's.
@@ -93,7 +88,7 @@ impl Readers<'_> {
             return Ok(Adopted::Kept { token, anchor, ttl: Duration::from_secs(ttl_s) });
         }
         // The loss is known, so a read that fails changes only the words.
-        let read = link.get(self.op, self.give_up, &self.store.keys.reader_note(&owner), None).await.ok();
+        let read = link.get(self.call, &self.store.keys.reader_note(&owner), None).await.ok();
         let note = read.and_then(|read| Note::from_text(SCHEME, read.kvs().first()?.value()));
         Ok(Adopted::Lost(match (note, lost) {
             (Some(note), _) => note.cause(),

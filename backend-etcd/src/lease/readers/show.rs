@@ -23,11 +23,11 @@ impl Store {
         if !seen.holder().is_some_and(|holder| holder.is_shared) {
             return Ok(());
         }
-        let (name, waiting, give_up) = (seen.name.clone(), seen.waiting, || self.link.give_up(Duration::MAX));
+        let (name, waiting, call) = (seen.name.clone(), seen.waiting, || self.link.begin(OP));
         let left = |lease, whole: Option<Duration>| async move {
-            if is_exact { self.left(OP, lease, give_up()).await } else { Ok(whole) }
+            if is_exact { self.left(lease, call()).await } else { Ok(whole) }
         };
-        let sight = self.readers(OP, &name, give_up()).look().await?;
+        let sight = self.readers(&name, call()).look().await?;
         *seen = match &sight.holder {
             Some(found) => shown(name, found, left(found.lease, sight.longest_ttl()).await?),
             None => Inspection::free(name),
