@@ -1,7 +1,11 @@
 //! Concurrent calls share transactions and keep their own results.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use leasehold_core::{Attempt, Released};
+use leasehold_testkit::etcd::EtcdOptions;
+use leasehold_testkit::proxy::Direction;
 
 use crate::support::*;
 
@@ -41,4 +45,20 @@ async fn a_lost_etcd_lease_fails_no_call_that_shares_its_transaction() {
     let requests: Vec<_> = (0..32).map(|n| request(&format!("n{n}"), TTL * (1 + n % 2))).collect();
     let answers = join_all(requests.iter().map(|request| attempt(backend, request))).await;
     assert!(answers.iter().all(|answer| matches!(answer, Attempt::Granted(_))), "{answers:?}");
+}
+
+/// Calls on one name share no transaction, so their backlog outlasts the timeout.
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_behind_fast_answers_are_served_or_told_of_the_overload() {
+    let timeout = Duration::from_secs(1);
+    let fixture = Fixture::with(EtcdOptions::new(), |config| config.op_timeout = timeout).await;
+    let backend = &fixture.backend;
+    grant(backend, "first", TTL).await;
+    fixture.proxy.latency(Direction::ToServer, Duration::from_millis(20), Duration::ZERO);
+    let (requests, began) = (Vec::from_iter((0..150).map(|_| request("n", TTL))), now());
+    let answers = join_all(requests.iter().map(|request| try_attempt(backend, request))).await;
+    for error in answers.into_iter().filter_map(Result::err) {
+        assert!(error.message().contains("overloaded"), "{error}");
+    }
+    assert!(now().since(began) > timeout);
 }

@@ -21,8 +21,8 @@ pub(super) struct Queued {
     pub(super) key: String,
     pub(super) txn: Txn,
     pub(super) give_up: BootTime,
-    /// Taken when the call is sent. A caller that gives up closes it first.
-    pub(super) admit: Option<oneshot::Sender<()>>,
+    /// Gets the transaction's deadline when the call is sent. A caller that gives up closes it first.
+    pub(super) admit: Option<oneshot::Sender<BootTime>>,
     pub(super) reply: oneshot::Sender<Reply>,
 }
 
@@ -30,6 +30,6 @@ pub(super) enum Reply {
     Applied(Box<Applied>),
     /// The outcome is unknown.
     Failed(BackendError),
-    /// Nothing was applied.
-    SendAlone(Box<Txn>),
+    /// Nothing was applied. The call goes on with the transaction's deadline.
+    SendAlone(Box<Txn>, BootTime),
 }

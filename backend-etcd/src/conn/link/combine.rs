@@ -10,7 +10,7 @@ use std::sync::Arc;
 use etcd_client::{Txn, TxnOp, TxnOpResponse, TxnResponse};
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::turns::Priority;
-use leasehold_core::{BackendError, Effect};
+use leasehold_core::{BackendError, BootTime, Effect};
 use tokio::sync::oneshot;
 
 use crate::SCHEME;
@@ -65,8 +65,9 @@ impl Link {
         }) {
             let link = Arc::clone(self);
             self.context.io().spawn(async move {
+                let mut served_at = BootTime::ZERO;
                 while let Some(calls) = pop(&link.combiner) {
-                    link.send_combined(calls).await;
+                    link.send_combined(calls, &mut served_at).await;
                 }
             });
         }
@@ -74,10 +75,10 @@ impl Link {
             Ok(reply) => Some(reply),
             Err(unserved) => {
                 admitted.close();
-                admitted.try_recv().map_err(|_| unserved.error(ERRORS, op))?;
+                let deadline = admitted.try_recv().map_err(|_| unserved.error(ERRORS, op))?;
                 // Its transaction is under way, and has a timeout of its own.
                 self.context.restart_timeouts(self.now());
-                call.task(replied).await.ok()
+                self.until(op, deadline).task(replied).await.ok()
             }
         };
         if reply.is_some() && !pace.allowance().is_zero() {
@@ -86,19 +87,26 @@ impl Link {
         match reply {
             Some(Ok(Reply::Applied(applied))) => Ok(*applied),
             Some(Ok(Reply::Failed(error))) => Err(error.into()),
-            Some(Ok(Reply::SendAlone(txn))) => self.txn(Does::Guarded, call, *txn).await.map(Applied::from),
+            Some(Ok(Reply::SendAlone(txn, deadline))) => {
+                self.txn(Does::Guarded, self.until(op, deadline), *txn).await.map(Applied::from)
+            }
             _ if self.now() < call.first_deadline() => Err(stopped(op, Does::Guarded).into()),
             _ => Err(timed_out(op, Does::Guarded, self.now().since(started)).into()),
         }
     }
 
-    async fn send_combined(&self, mut calls: Vec<Queued>) {
-        calls.retain_mut(|call| call.admit.take().is_some_and(|admit| admit.send(()).is_ok()));
-        let Some(last) = calls.iter().max_by_key(|call| call.give_up) else { return };
+    /// Calls that have waited behind answers get a whole timeout from the sender's last one, at `served_at`.
+    async fn send_combined(&self, mut calls: Vec<Queued>, served_at: &mut BootTime) {
+        let deadline =
+            calls.iter().map(|call| call.give_up).fold(*served_at + self.config.op_timeout, Ord::max);
+        calls.retain_mut(|call| call.admit.take().is_some_and(|admit| admit.send(deadline).is_ok()));
+        let Some(last) = calls.last() else { return };
         let nested: Vec<TxnOp> = calls.iter().map(|call| TxnOp::txn(call.txn.clone())).collect();
         // A caller that has gone treats the outcome as unknown, so replies may be dropped.
-        match self.txn(Does::Guarded, self.until(last.op, last.give_up), Txn::new().and_then(nested)).await {
+        match self.txn(Does::Guarded, self.until(last.op, deadline), Txn::new().and_then(nested)).await {
             Ok(answered) => {
+                *served_at = self.now();
+                self.members.pace.served(*served_at);
                 let Applied { response, revision, may_come_again } = answered.into();
                 for (call, response) in calls.into_iter().zip(response.op_responses()) {
                     if let TxnOpResponse::Txn(response) = response {
@@ -117,9 +125,9 @@ impl Link {
                     let _ = call.reply.send(Reply::Failed(own));
                 }
             }
-            Err(_) => {
-                calls.into_iter().for_each(|call| _ = call.reply.send(Reply::SendAlone(Box::new(call.txn))))
-            }
+            Err(_) => calls
+                .into_iter()
+                .for_each(|call| _ = call.reply.send(Reply::SendAlone(Box::new(call.txn), deadline))),
         }
     }
 }
