@@ -23,7 +23,7 @@ use crate::conn::link::Link;
 use crate::error::{Does, ERRORS, OrError};
 use crate::keys::Keys;
 use crate::lease::chunk::{Pool, grant};
-use crate::lease::recent::RecentLease;
+use crate::lease::recent::RecentLeases;
 use crate::lease::record::{KeyRecord, Note, corrupt, is_same};
 use crate::lease::table::{ASIDE_TTL_S, Table};
 use crate::lease::tokens::Tokens;
@@ -43,7 +43,7 @@ pub(crate) struct Store {
     pub(crate) keys: Keys,
     pub(crate) tokens: Tokens,
     pub(crate) pool: Pool,
-    pub(crate) recent: RecentLease,
+    pub(crate) recent: RecentLeases,
     pub(crate) table: Arc<Table>,
     pub(crate) places: Places,
     pub(crate) brief: BriefHolds,
@@ -86,7 +86,7 @@ impl Store {
             tokens: Tokens::new(keys.meta()),
             keys,
             pool: Pool::default(),
-            recent: RecentLease::default(),
+            recent: RecentLeases::default(),
             table: Arc::default(),
             places: Places::default(),
             brief: BriefHolds::default(),

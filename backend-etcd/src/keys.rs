@@ -3,7 +3,7 @@
 //! | key | what | lives |
 //! |---|---|---|
 //! | `PREFIX/lease/NAME` | the record of a grant | with its etcd lease |
-//! | `PREFIX/reader/NAME/N` | one of the readers that hold the record | with its etcd lease |
+//! | `PREFIX/reader/NAME/sN` | one of the readers that hold the record | with its etcd lease |
 //! | `PREFIX/wait/NAME/CLIENT-N` | a place in the line of those who wait for a name; `rCLIENT-N` for a reader | with its etcd lease |
 //! | `PREFIX/note/NAME` | who forced a release, and why | two minutes |
 //! | `PREFIX/gone/OWNER/note` | the same for one reader | two minutes |
@@ -69,7 +69,7 @@ impl Keys {
         format!("{start}{}-", tag(client))
     }
 
-    /// What the keys of a name's readers begin with. A number follows.
+    /// What the keys of a name's readers begin with.
     pub(crate) fn readers(&self, name: &LeaseName) -> String {
         format!("{}/reader/{}/", self.prefix, name.percent_encoded())
     }

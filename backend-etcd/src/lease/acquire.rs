@@ -34,7 +34,7 @@ enum Tried {
     /// The token, and the revision that created the key.
     Granted(Token, i64),
     /// What is there instead.
-    Refused(Sight),
+    Refused(Box<Sight>),
     LeaseGone,
 }
 
@@ -118,8 +118,8 @@ impl Store {
             }
             let (before, probe) = (self.tokens.seen(), self.tokens.key());
             let (carrier, mut anchor, ttl) = if request.is_joint {
-                let (lease, anchor) = self.joint_lease(ttl_s, REUSE_FOR, call).await?;
-                (Carrier::Own(lease), anchor, Duration::from_secs(ttl_s))
+                let lease = self.recent_lease(ttl_s, REUSE_FOR, None, call).await?;
+                (Carrier::Own(lease.id), lease.anchor, Duration::from_secs(ttl_s))
             } else {
                 let seat = self.pool.join(&self.link, ttl_s, Fresh::Enough, probe, call).await?;
                 self.look_after(&seat.chunk);
@@ -273,7 +273,7 @@ impl Store {
                 }
             };
         }
-        Sight::of(OP, &answer, revision).map(Tried::Refused)
+        Sight::of(OP, &answer, revision, request.sent_at).map(Box::new).map(Tried::Refused)
     }
 
     /// The same owner asks again: the same token, and a fresh end. None if its grant has ended meanwhile.

@@ -13,7 +13,7 @@ use crate::core::{Store, TRIES_MAX};
 use crate::error::ERRORS;
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::{grant, seconds};
-use crate::lease::readers::key::ReaderRecord;
+use crate::lease::readers::key::{ReaderRecord, numbered};
 use crate::lease::record::{KeyRecord, Meta};
 use crate::lease::release::Ended;
 
@@ -78,8 +78,9 @@ impl Store {
             compares.push(Compare::create_revision(self.keys.gone(&to.owner), CompareOp::Equal, 0));
             let KeyRecord { epoch, base, acquired_ms, .. } = found.record;
             let (record, mut writes) = if to.mode == Mode::Shared {
+                let stem = self.keys.readers(&to.name);
                 let reader =
-                    ReaderRecord::new(to, 0, acquired_ms).put_alone(&self.keys.readers(&to.name), lease);
+                    ReaderRecord::new(to, 0, acquired_ms).put_alone(&stem, &numbered(&stem, 0), lease);
                 (KeyRecord::of_group(&to.owner, Meta { epoch, base }, ttl_s, acquired_ms), reader)
             } else {
                 let info = to.holder_info.clone();

@@ -9,32 +9,47 @@ use std::time::Duration;
 
 use etcd_client::{PutOptions, TxnOp};
 use leasehold_backend_common::call::Call;
-use leasehold_core::{BackendError, BootTime, Claim};
+use leasehold_core::{BackendError, Claim};
 
 use crate::core::{Found, Store};
 use crate::lease::adopt::Adopted;
 use crate::lease::chunk::grant;
+use crate::lease::recent::RecentLease;
 use crate::lease::release::Ended;
+use crate::wait::line::Sight;
 
 /// After two lost races, the second winner has read a revision that was written during this call. Its etcd lease was
 /// created after this call began, which is all that a renewal needs.
 const RACES_MAX: usize = 2;
 
 impl Store {
-    /// The etcd lease for a new joint grant or group, and its anchor, which is at most `reuse_for` old.
-    pub(crate) async fn joint_lease(
+    /// The etcd lease for a new joint grant or reader, reused while its anchor is younger than `reuse_for`. With a `sight`, it has
+    /// a revision that orders it among other readers' leases.
+    pub(crate) async fn recent_lease(
         &self,
         ttl_s: u64,
         reuse_for: Duration,
+        sight: Option<&Sight>,
         call: Call<'_>,
-    ) -> Result<(i64, BootTime), BackendError> {
-        let anchor = self.link.now();
-        if let Some(recent) = self.recent.get(ttl_s, reuse_for, anchor) {
-            return Ok(recent);
+    ) -> Result<RecentLease, BackendError> {
+        let is_ordered =
+            |it: &RecentLease| sight.is_none_or(|sight| (1..=sight.revision).contains(&it.since));
+        match self.recent.get(ttl_s, reuse_for, self.link.now()).filter(is_ordered) {
+            Some(recent) => Ok(recent),
+            None => self.new_recent_lease(ttl_s, sight, call).await,
         }
-        let (lease, _) = grant(&self.link, ttl_s, call).await?;
-        self.recent.keep(lease, ttl_s, anchor);
-        Ok((lease, anchor))
+    }
+
+    pub(crate) async fn new_recent_lease(
+        &self,
+        ttl_s: u64,
+        sight: Option<&Sight>,
+        call: Call<'_>,
+    ) -> Result<RecentLease, BackendError> {
+        let (anchor, since) = sight.map_or((self.link.now(), 0), |sight| (sight.asked_at, sight.revision));
+        let lease = RecentLease { id: grant(&self.link, ttl_s, call).await?.0, ttl_s, since, anchor };
+        self.recent.keep(lease);
+        Ok(lease)
     }
 
     pub(crate) async fn renew_joint(&self, claim: &Claim, call: Call<'_>) -> Result<Adopted, BackendError> {

@@ -29,7 +29,8 @@ use futures_util::future::join_all;
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::slept_until;
 use leasehold_core::{
-    AcquireRequest, BackendError, Contention, Effect, ErrorKind, HolderView, LeaseName, Mode, OwnerId, Token,
+    AcquireRequest, BackendError, BootTime, Contention, Effect, ErrorKind, HolderView, LeaseName, Mode,
+    OwnerId, Token,
 };
 
 use crate::conn::link::backlog::Applied;
@@ -57,6 +58,8 @@ pub(crate) struct Sight {
     places: Vec<(String, i64)>,
     pub(crate) waiting: u64,
     pub(crate) revision: i64,
+    /// Before the request, so no later revision existed yet.
+    pub(crate) asked_at: BootTime,
     /// It was read for a reader, so `places` has no other reader's.
     is_shared: bool,
     /// For a reader: the keys of the group that holds the name, oldest first.
@@ -77,7 +80,12 @@ pub(crate) enum Between {
 }
 
 impl Sight {
-    pub(crate) fn of(op: &'static str, answer: &TxnResponse, revision: i64) -> Result<Self, BackendError> {
+    pub(crate) fn of(
+        op: &'static str,
+        answer: &TxnResponse,
+        revision: i64,
+        asked_at: BootTime,
+    ) -> Result<Self, BackendError> {
         let mut gets = answer.op_responses().into_iter().filter_map(|response| match response {
             TxnOpResponse::Get(get) => Some(get),
             _ => None,
@@ -97,7 +105,17 @@ impl Sight {
         readers.sort_by_key(|reader| reader.created);
         // With only kept places the name is kept, and its token may have been fenced.
         let may_join = may_join && (readers.is_empty() || !readers.iter().all(Reader::is_kept));
-        Ok(Sight { holder, meta, places: places.collect(), waiting, revision, is_shared, readers, may_join })
+        Ok(Sight {
+            holder,
+            meta,
+            places: places.collect(),
+            waiting,
+            revision,
+            asked_at,
+            is_shared,
+            readers,
+            may_join,
+        })
     }
 
     /// The record, if readers hold it.
@@ -194,9 +212,10 @@ impl Store {
         mode: Mode,
         call: Call<'_>,
     ) -> Result<Sight, BackendError> {
+        let asked_at = self.link.now();
         let look = Txn::new().and_then(self.sights(name, place, mode));
         let answer = Applied::from(self.link.txn(Does::Read, call, look).await.or_error(call.op())?);
-        Sight::of(call.op(), &answer.response, answer.revision)
+        Sight::of(call.op(), &answer.response, answer.revision, asked_at)
     }
 
     /// What an acquire compares so that nobody is passed over.
@@ -250,7 +269,8 @@ impl Store {
         for _ in 0..TRIES_MAX {
             let seat = self.pool.join(&self.link, ttl_s, Fresh::Enough, self.tokens.key(), call).await?;
             self.look_after(&seat.chunk);
-            let mut place = self.places.begin(*owner, name, &stem, seat, self.link.now());
+            let asked_at = self.link.now();
+            let mut place = self.places.begin(*owner, name, &stem, seat, asked_at);
             let key = place.key.clone();
             let put = TxnOp::put(
                 key.as_str(),
@@ -285,7 +305,7 @@ impl Store {
                 place.created = answer.header().map_or(0, |header| header.revision());
                 self.places.stands(owner, place.created);
                 // The next attempt reports an unreadable record.
-                if let Ok(sight) = Sight::of(op, &answer, place.created) {
+                if let Ok(sight) = Sight::of(op, &answer, place.created, asked_at) {
                     self.places.set_position(owner, sight.position(owner, &place, &self.keys.lease(name)));
                 }
                 return Ok(());
@@ -357,6 +377,21 @@ impl Store {
             if !slept_until(&self.link.context, self.link.now() + chunk.granted / 4).await {
                 // The watchdog has stopped; whoever waits is told by the other sleeps.
                 return;
+            }
+        }
+    }
+
+    /// Keeps the places of this client's readers alive when one of them has entered. The others may have been woken too, and
+    /// keep nothing alive while they wait for their turn to make an attempt.
+    pub(crate) fn keep_reader_places(&self, op: &'static str, name: &LeaseName) {
+        let now = self.link.now();
+        for chunk in self.places.keep_all(&self.keys.reader_places(name), now) {
+            if chunk.is_aging(now) && !chunk.must_be_left(&self.link) {
+                let link = Arc::clone(&self.link);
+                // After a failure, the next reader that enters tries again.
+                drop(self.link.context.io().spawn(async move {
+                    let _ = chunk.keep_alive(&link, link.begin_within(op, chunk.granted / 4)).await;
+                }));
             }
         }
     }

@@ -152,6 +152,16 @@ impl Places {
         Some(entry.place.clone())
     }
 
+    /// Keeps the places whose keys begin with `stem` for another while, and returns their etcd leases.
+    pub(crate) fn keep_all(&self, stem: &str, now: BootTime) -> Vec<Arc<Chunk>> {
+        let (mut inner, mut chunks) = (self.inner.lock(), HashMap::new());
+        for entry in inner.entries.values_mut().filter(|it| it.stands() && it.place.key.starts_with(stem)) {
+            entry.until = now + entry.place.chunk.granted;
+            chunks.insert(entry.place.chunk.id, Arc::clone(&entry.place.chunk));
+        }
+        chunks.into_values().collect()
+    }
+
     pub(crate) fn set_position(&self, owner: &OwnerId, position: Position) {
         if let Some(entry) = self.inner.lock().entries.get_mut(owner) {
             entry.place.position = position;

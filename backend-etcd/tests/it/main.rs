@@ -11,6 +11,7 @@ mod fence;
 mod joint;
 mod observe;
 mod queue;
+mod reader_traffic;
 mod readers;
 mod resending;
 mod secrets;

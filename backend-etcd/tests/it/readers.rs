@@ -12,9 +12,9 @@ use leasehold_testkit::proxy::{Action, When};
 
 use crate::support::*;
 
-const LONG: Duration = Duration::from_secs(600);
+pub(crate) const LONG: Duration = Duration::from_secs(600);
 
-fn reader(ttl: Duration) -> AcquireRequest {
+pub(crate) fn reader(ttl: Duration) -> AcquireRequest {
     let mut asked = request("n", ttl);
     asked.mode = Mode::Shared;
     asked
@@ -25,7 +25,7 @@ async fn free_in(backend: &dyn LeaseBackend) -> Duration {
     backend.inspect(&name("n")).await.expect("an answer").free_in.expect("the name is taken")
 }
 
-async fn assert_covers(backend: &dyn LeaseBackend, grant: &Grant) {
+pub(crate) async fn assert_covers(backend: &dyn LeaseBackend, grant: &Grant) {
     let (left, end) = (free_in(backend).await, grant.anchor + grant.ttl);
     assert!(now() + left >= end && left <= grant.ttl, "{left:?} for a reader with {:?}", grant.ttl);
 }

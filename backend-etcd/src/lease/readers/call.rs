@@ -1,6 +1,6 @@
 //! What all calls on the readers of a name have in common.
 
-use etcd_client::{Compare, Txn, TxnOp};
+use etcd_client::{Compare, Txn, TxnOp, TxnResponse};
 use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendError, LeaseName, Mode};
 
@@ -27,6 +27,7 @@ pub(super) struct Changed {
     pub(super) may_come_again: bool,
     /// The name after a refusal. After a write, only its revision and what it has read.
     pub(super) sight: Sight,
+    pub(super) response: TxnResponse,
 }
 
 impl Store {
@@ -53,10 +54,11 @@ impl Readers<'_> {
     /// Applies `writes`, or else looks at the name.
     pub(super) async fn change(&self, when: Vec<Compare>, writes: Vec<TxnOp>) -> Result<Changed, Failure> {
         let txn = Txn::new().when(when).and_then(writes).or_else(self.looks());
+        let asked_at = self.store.link.now();
         let Applied { response, revision, may_come_again } =
             self.store.link.txn(Does::Guarded, self.call, txn).await?.into();
-        let sight =
-            Sight::of(self.call.op(), &response, revision).map_err(BackendError::with_unknown_effect)?;
-        Ok(Changed { is_done: response.succeeded(), may_come_again, sight })
+        let sight = Sight::of(self.call.op(), &response, revision, asked_at)
+            .map_err(BackendError::with_unknown_effect)?;
+        Ok(Changed { is_done: response.succeeded(), may_come_again, sight, response })
     }
 }

@@ -1,25 +1,37 @@
-//! A reader's attempt: it starts a group on a free name in one transaction, or joins the one that holds it.
+//! A reader's attempt: one transaction starts a group on a free name, or joins whichever group holds it by then. So brief
+//! readers, whose groups come and go within a round trip, cannot keep a distant one out.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Compare, CompareOp, TxnOp};
+use etcd_client::{Compare, CompareOp, Txn, TxnOp, TxnOpResponse, TxnResponse};
 use leasehold_backend_common::call::Call;
 use leasehold_core::{AcquireRequest, Attempt, BackendError, BootTime, Grant, Mode, ReleaseRequest, Token};
 
 use crate::SCHEME;
 use crate::core::Store;
-use crate::error::{ERRORS, Failure, restored};
+use crate::error::{ERRORS, Failure, OrError, restored};
 use crate::lease::chunk::seconds;
 use crate::lease::readers::call::Readers;
-use crate::lease::readers::key::{ReaderRecord, put};
+use crate::lease::readers::cover::latest;
+use crate::lease::readers::key::{Reader, ReaderRecord, is_key_of, numbered, put};
 use crate::lease::record::KeyRecord;
 use crate::wait::line::Sight;
 use crate::wait::places::Place;
 
 const OP: &str = "acquire";
-/// Each round lost a race for the name or for a key, and a whole run of readers races at once.
+/// Other readers cost a round only by picking the same key, which each round makes less likely.
 const ROUNDS_MAX: usize = 12;
+/// How many readers may be picking a key unseen.
+const UNSEEN: u64 = 16;
+
+/// What the write of a reader's key came to.
+enum Entered {
+    /// The token and the anchor.
+    Granted(Token, BootTime),
+    /// With the name as a refused transaction has read it.
+    Again(Option<Box<Sight>>),
+}
 
 impl Store {
     /// One attempt with [`Mode::Shared`].
@@ -31,35 +43,39 @@ impl Store {
     ) -> Result<Attempt, BackendError> {
         let (name, owner, ttl_s) = (&request.name, request.owner, seconds(request.store_ttl));
         let readers = self.readers(name, call);
+        let granted = |token, anchor| {
+            let mut grant = Grant::of(request, token);
+            (grant.anchor, grant.ttl) = (anchor, Duration::from_secs(ttl_s));
+            Attempt::Granted(grant)
+        };
+        let mut seen: Option<Box<Sight>> = None;
         for round in 0..ROUNDS_MAX {
             let now = self.link.now();
             let (place, mut joins) = (self.places.of(&owner, name, now), None);
-            let mut granted = None;
             if round > 0 || place.is_some() || self.contended.is_met(name, now) {
-                let mut sight = self.sight(name, place.as_ref(), Mode::Shared, call).await?;
+                let mut sight = match seen.take().filter(|_| place.is_none()) {
+                    Some(sight) => *sight,
+                    None => self.sight(name, place.as_ref(), Mode::Shared, call).await?,
+                };
                 sight.may_join &= sight.group().is_some_and(|group| request.token_floor < Some(group.token));
                 if sight.may_join && sight.readers.iter().any(|reader| reader.record.owner == owner) {
                     let Some(token) = readers.prolong(&[owner], ttl_s).await?.remove(&owner) else {
                         continue;
                     };
-                    granted = Some((token, now));
+                    return Ok(granted(token, now));
                 } else if let Some(refusal) = self.refuse(request, place.as_ref(), &sight, call).await? {
                     return Ok(refusal);
                 } else if sight.may_join && sight.readers.is_empty() {
                     // Its readers have expired, and their token with them.
-                    readers.cover(sight, 0).await?;
+                    readers.cover(sight, &[]).await?;
                     continue;
                 } else {
                     joins = Some((readers.free_key(&sight, round), sight));
                 }
             }
-            if granted.is_none() {
-                granted = readers.enter(request, place, joins, may_come_again).await?;
-            }
-            if let Some((token, anchor)) = granted {
-                let mut grant = Grant::of(request, token);
-                (grant.anchor, grant.ttl) = (anchor, Duration::from_secs(ttl_s));
-                return Ok(Attempt::Granted(grant));
+            match readers.enter(request, place, joins, may_come_again).await? {
+                Entered::Granted(token, anchor) => return Ok(granted(token, anchor)),
+                Entered::Again(sight) => seen = sight,
             }
         }
         Err(ERRORS.busy(OP))
@@ -70,30 +86,28 @@ impl Readers<'_> {
     /// A key that was free, and that other joining readers are unlikely to pick. The numbers stay small, because a range read
     /// visits every key that was deleted since the last compaction.
     fn free_key(&self, sight: &Sight, round: usize) -> String {
-        let numbers = (sight.readers.len() as u64 + sight.waiting + 1) << (2 + round.min(4));
+        let numbers = (sight.readers.len() as u64 + sight.waiting + UNSEEN) << (2 + round.clamp(1, 5));
         loop {
-            let key = format!("{}{}", self.stem, fastrand::u64(..numbers));
+            let key = numbered(&self.stem, fastrand::u64(..numbers));
             if sight.readers.iter().all(|reader| reader.key != key) {
                 return key;
             }
         }
     }
 
-    /// Writes the reader's key: the one that `joins` a group in that sight, or else the first one of a new group. Returns the
-    /// token and the anchor, or none if the name has changed.
+    /// Writes the reader's key. `joins` is a free key and a sight that admits the reader. Without it, the name has to be free.
     async fn enter(
         &self,
         request: &AcquireRequest,
         place: Option<Place>,
         joins: Option<(String, Sight)>,
         may_come_again: &mut bool,
-    ) -> Result<Option<(Token, BootTime)>, BackendError> {
+    ) -> Result<Entered, BackendError> {
         let (Readers { store, name, call, .. }, ttl_s) = (self, seconds(request.store_ttl));
         let known = store.tokens.known(&store.link, request.token_floor, *call).await?;
         if known.meta.is_sealed() {
             return Err(ERRORS.exhausted(OP));
         }
-        let is_absent = |key: &str| Compare::create_revision(key, CompareOp::Equal, 0);
         let mut compares = vec![is_absent(&store.keys.gone(&request.owner))];
         compares.extend(store.tokens.is_same(known));
         compares.push(match &place {
@@ -106,49 +120,108 @@ impl Readers<'_> {
         let unseen = joins.as_ref().map_or(before, |(_, sight)| sight.revision.saturating_add(1));
         let notes = [store.keys.note(name), store.keys.reader_note(&request.owner)];
         compares.extend(notes.map(|note| Compare::mod_revision(note, CompareOp::Less, unseen)));
-        let joins = joins.as_ref().and_then(|(own, sight)| Some((own, sight.group()?, sight.revision)));
+        let (key, seen) = joins.map_or_else(|| (numbered(&self.stem, 0), None), |(key, it)| (key, Some(it)));
+        // As old as a shared etcd lease may be when an exclusive grant joins it.
+        let reuse_for = request.store_ttl.saturating_sub(request.lock_delay) / 4;
+        let lease = store.recent_lease(ttl_s, reuse_for, seen.as_ref(), *call).await?;
         let (now, acquired_ms) = (store.link.now(), store.link.context.clock().unix_micros() / 1_000);
-        let (anchor, mut writes) = if let Some((own, group, since)) = joins {
-            store.contended.met(name, now);
-            compares.extend(group.is_same_grant(&self.key).into_iter().chain([is_absent(own)]));
-            let text = ReaderRecord::new(request, since, acquired_ms).to_text();
-            let own = put(own, text, self.new_lease(ttl_s).await?);
-            (now, [vec![own], self.looks()].concat())
+        let record = ReaderRecord::new(request, lease.since, acquired_ms);
+        let own = Reader { record, key, created: i64::MAX, modified: i64::MAX, lease: lease.id };
+        let dequeue = place.map(|place| TxnOp::delete(place.key, None));
+        let group = KeyRecord::of_group(&request.owner, known.meta, ttl_s, acquired_ms);
+        let mut writes = own.record.put_alone(&self.stem, &own.key, lease.id);
+        writes.push(put(&self.key, group.to_text(), lease.id));
+        writes.extend(dequeue.clone());
+        if let Some(seen) = &seen {
+            compares.push(is_absent(&own.key));
+            let start = Txn::new().when([is_absent(&self.key)]).and_then(writes);
+            writes =
+                [vec![TxnOp::txn(start.or_else([self.join(&own, seen, dequeue.clone())]))], self.looks()]
+                    .concat();
         } else {
-            // As old as a shared etcd lease may be when an exclusive grant joins it.
-            let (lease, anchor) = store.joint_lease(ttl_s, request.store_ttl / 4, *call).await?;
             compares.push(is_absent(&self.key));
-            let record = KeyRecord::of_group(&request.owner, known.meta, ttl_s, acquired_ms);
-            let own = ReaderRecord::new(request, 0, acquired_ms).put_alone(&self.stem, lease);
-            (anchor, [own, vec![put(&self.key, record.to_text(), lease)]].concat())
-        };
-        writes.extend(place.map(|place| TxnOp::delete(place.key, None)));
+        }
         let changed = match self.change(compares, writes).await {
             Ok(changed) => changed,
             Err(Failure::LeaseGone) => {
                 store.recent.forget();
                 store.tokens.doubt();
-                return Ok(None);
+                return Ok(Entered::Again(None));
             }
             Err(Failure::Error(error)) => return Err(error),
         };
         *may_come_again |= changed.may_come_again;
         let sight = changed.sight;
-        if !changed.is_done {
-            if sight.meta.as_deref() != Some(known.meta.to_text(SCHEME).as_bytes()) {
-                store.tokens.doubt();
+        // Whether the name was free, had no readers, and had the record that was seen.
+        let (has_joined, is_covered) = match nested_results(&changed.response)[..] {
+            [] | [true] if changed.is_done => (false, true),
+            [false, false, true] => (true, true),
+            [false, false, ..] => (true, false),
+            _ => {
+                if sight.meta.as_deref() != Some(known.meta.to_text(SCHEME).as_bytes()) {
+                    store.tokens.doubt();
+                }
+                return Ok(Entered::Again(Some(Box::new(sight))));
             }
-            return Ok(None);
-        }
+        };
         store.places.remove(&request.owner);
-        let token = joins.map(|(_, group, _)| group.token).or(known.meta.token(sight.revision).ok());
+        if dequeue.is_some() {
+            store.keep_reader_places(OP, name);
+        }
+        let (unknown, mut token) = (BackendError::with_unknown_effect, known.meta.token(sight.revision).ok());
+        if has_joined {
+            store.contended.met(name, now);
+            token = sight.group().map(|group| group.token);
+            let is_kept = sight.readers.iter().all(|it| it.is_kept() || it.key == own.key);
+            if is_kept || token <= request.token_floor {
+                self.withdraw(&own).await.map_err(unknown)?;
+                return Ok(Entered::Again(None));
+            }
+        }
         let (Some(token), Ok(())) = (token, store.tokens.saw(sight.revision, before)) else {
+            store.recent.forget();
             // Otherwise a retry would find its key, and be granted.
             let _ = self.release(&ReleaseRequest::new(request.claim(), now)).await;
-            return Err(token.map_or_else(|| ERRORS.exhausted(OP).with_unknown_effect(), |_| restored(OP)));
+            return Err(token.map_or_else(|| unknown(ERRORS.exhausted(OP)), |_| restored(OP)));
         };
-        let is_covered =
-            joins.is_none() || self.cover(sight, ttl_s).await.map_err(BackendError::with_unknown_effect)?;
-        Ok(is_covered.then_some((token, anchor)))
+        let is_covered = is_covered || self.cover(sight, &[own]).await.map_err(unknown)?;
+        Ok(if is_covered { Entered::Granted(token, lease.anchor) } else { Entered::Again(None) })
     }
+
+    /// Adds `own` to the name's readers, if it has any, and moves the record if that is still as `seen`. No comparison can tell
+    /// that an unseen record is a group's, so the caller checks that afterwards.
+    fn join(&self, own: &Reader, seen: &Sight, dequeue: Option<TxnOp>) -> TxnOp {
+        let mut writes = vec![put(&own.key, own.record.to_text(), own.lease)];
+        writes.extend(dequeue);
+        if let Some(group) = seen.group()
+            && let Some(lease) = self.known_cover(&latest(seen.readers.iter().chain([own])))
+        {
+            let moved = put(&self.key, &*group.value, lease);
+            writes.push(TxnOp::txn(Txn::new().when(group.is_same(&self.key)).and_then([moved])));
+        }
+        TxnOp::txn(Txn::new().when([is_absent(&self.stem).with_prefix()]).or_else(writes))
+    }
+
+    /// Deletes a key that was written under a record that does not admit its reader.
+    async fn withdraw(&self, own: &Reader) -> Result<(), BackendError> {
+        let writes = [vec![TxnOp::delete(own.key.as_str(), None)], self.looks()].concat();
+        let changed =
+            self.change(is_key_of(&own.key, &own.record.owner).into(), writes).await.or_error(OP)?;
+        self.cover(changed.sight, &[]).await.map(drop)
+    }
+}
+
+fn is_absent(key: &str) -> Compare {
+    Compare::create_revision(key, CompareOp::Equal, 0)
+}
+
+/// Whether the comparisons of each nested transaction that ran have held, outermost first.
+fn nested_results(response: &TxnResponse) -> Vec<bool> {
+    let nested = |outer: &TxnResponse| {
+        outer.op_responses().into_iter().find_map(|response| match response {
+            TxnOpResponse::Txn(inner) => Some(inner),
+            _ => None,
+        })
+    };
+    std::iter::successors(nested(response), nested).map(|inner| inner.succeeded()).collect()
 }

@@ -13,6 +13,8 @@ use crate::lease::record::{begins_with, corrupt};
 const FORMAT: &str = "leasehold-etcd reader 1";
 /// Ends the key that keeps the name for a reader that was forced out.
 const KEPT: &str = "-kept";
+/// Precedes the number of a reader whose anchor is older than the read of its `since`. Readers of 0.1.4 promise no such order.
+const ORDERED: char = 's';
 
 /// What stands in a reader's key.
 #[derive(Clone, PartialEq, Eq)]
@@ -44,10 +46,9 @@ impl ReaderRecord {
     }
 
     /// The writes that make this the only reader among the keys that begin with `stem`.
-    pub(crate) fn put_alone(&self, stem: &str, lease: i64) -> Vec<TxnOp> {
-        let key = format!("{stem}0");
+    pub(crate) fn put_alone(&self, stem: &str, key: &str, lease: i64) -> Vec<TxnOp> {
         let delete = |(start, end)| TxnOp::delete(start, Some(DeleteOptions::new().with_range(end)));
-        others(stem, &key).map(delete).into_iter().chain([put(&key, self.to_text(), lease)]).collect()
+        others(stem, key).map(delete).into_iter().chain([put(key, self.to_text(), lease)]).collect()
     }
 }
 
@@ -87,6 +88,25 @@ impl Reader {
         put(&format!("{stem}{}{KEPT}", self.record.owner.fingerprint()), place.to_text(), lease)
     }
 
+    /// The lowest revision that is known to be younger than this reader's anchor.
+    pub(crate) fn anchored_before(&self) -> u64 {
+        let is_ordered = self.key.rsplit('/').next().is_some_and(|number| number.starts_with(ORDERED));
+        match self.since() {
+            since if is_ordered && since > 0 => since + 1,
+            _ => self.modified.unsigned_abs(),
+        }
+    }
+
+    /// The record's `since`, or 0 if that was read before a restore.
+    pub(crate) fn since(&self) -> u64 {
+        if self.record.since < self.modified.unsigned_abs() { self.record.since } else { 0 }
+    }
+
+    /// Whether an etcd lease of `ttl_s`, created after the revision `since`, outlives this reader's deadline.
+    pub(crate) fn is_covered_by(&self, lease: i64, ttl_s: u64, since: u64) -> bool {
+        lease == self.lease || (ttl_s >= self.record.ttl_s && since >= self.anchored_before())
+    }
+
     pub(crate) fn ttl(&self) -> Duration {
         Duration::from_secs(self.record.ttl_s)
     }
@@ -98,6 +118,11 @@ impl Reader {
         (view.remaining, view.is_shared) = (Some(self.ttl()), true);
         view
     }
+}
+
+/// The key of a new reader.
+pub(crate) fn numbered(stem: &str, number: u64) -> String {
+    format!("{stem}{ORDERED}{number}")
 }
 
 pub(crate) fn put(key: &str, value: impl Into<Vec<u8>>, lease: i64) -> TxnOp {

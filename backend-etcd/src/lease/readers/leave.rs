@@ -9,7 +9,7 @@ use crate::SCHEME;
 use crate::error::{ERRORS, OrError};
 use crate::lease::chunk::{revoke, seconds};
 use crate::lease::readers::call::Readers;
-use crate::lease::readers::key::{Reader, is_alone, is_key_of, put};
+use crate::lease::readers::key::{Reader, is_alone, is_key_of, numbered, put};
 use crate::lease::record::{Note, is_group_of};
 use crate::lease::release::{KEEP_MAX, not_ours};
 use crate::lease::table::ASIDE_TTL_S;
@@ -22,7 +22,7 @@ impl Readers<'_> {
         let is_met = self.store.contended.is_met(self.name, self.store.link.now());
         let (sight, was_resent) = if claim.mode == Mode::Shared && !is_met && request.keep_for.is_zero() {
             // Most likely it has started the group, and is alone.
-            let own = format!("{}0", self.stem);
+            let own = numbered(&self.stem, 0);
             let compares =
                 [is_group_of(&self.key, owner), is_key_of(&own, owner), is_alone(&self.stem, &own)];
             let deletes = vec![TxnOp::delete(own, None), TxnOp::delete(self.key.as_str(), None)];
@@ -106,7 +106,8 @@ impl Readers<'_> {
             (is_done, was_resent) = (is_done || changed.is_done, was_resent || changed.may_come_again);
             sight = changed.sight;
         }
-        let has_place = sight.readers.iter().any(|it| Some(it.lease) == kept);
+        let places: Vec<Reader> = sight.readers.iter().filter(|it| Some(it.lease) == kept).cloned().collect();
+        let has_place = !places.is_empty();
         if let Some(lease) =
             kept.filter(|lease| !has_place && sight.holder.as_ref().is_none_or(|it| it.lease != *lease))
         {
@@ -115,10 +116,10 @@ impl Readers<'_> {
         let (by, left) = (sight.shown_holder(), readers.iter().flatten().next());
         let outlasts = |a: &Reader, b: &Reader| a.record.ttl_s >= b.record.ttl_s && a.modified >= b.modified;
         if has_place {
-            self.cover(sight, 0).await.map_err(BackendError::with_unknown_effect)?;
+            self.cover(sight, &places).await.map_err(BackendError::with_unknown_effect)?;
         } else if !left.is_some_and(|left| sight.readers.iter().any(|other| outlasts(other, left))) {
             // After a failure the record lasts as long as if the reader had died.
-            let _ = self.cover(sight, 0).await;
+            let _ = self.cover(sight, &[]).await;
         }
         match by {
             _ if is_done => Ok(Released::Released),

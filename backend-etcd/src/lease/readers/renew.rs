@@ -68,8 +68,9 @@ impl Readers<'_> {
             sight = self.look().await.map_err(unknown)?;
             let Some(token) = sight.group().map(|group| group.token) else { return Ok(Kept::new()) };
             if sight.readers.iter().filter(is_own).all(|reader| reader.lease == lease) {
-                let kept = sight.readers.iter().filter(is_own).map(|it| (it.record.owner, token)).collect();
-                return Ok(if self.cover(sight, ttl_s).await.map_err(unknown)? { kept } else { Kept::new() });
+                let own: Vec<Reader> = sight.readers.iter().filter(is_own).cloned().collect();
+                let kept = own.iter().map(|it| (it.record.owner, token)).collect();
+                return Ok(if self.cover(sight, &own).await.map_err(unknown)? { kept } else { Kept::new() });
             }
         }
         Err(unknown(ERRORS.busy(self.call.op())))
