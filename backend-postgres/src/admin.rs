@@ -170,7 +170,7 @@ impl LeaseAdmin for PostgresBackend {
             }
             answer
         };
-        let rows = store.with_session(OP, Does::Write, Purpose::Calls, store.give_up(), run).await;
+        let rows = store.with_session(store.new_call(OP), Does::Write, Purpose::Calls, run).await;
         Ok(!rows.map_err(|e| e.with_name(name))?.is_empty())
     }
 
@@ -194,7 +194,7 @@ impl PostgresBackend {
         statement: &str,
     ) -> Result<Vec<sqlx::postgres::PgRow>, BackendError> {
         let store = &self.store;
-        let give_up = store.give_up();
+        let call = store.new_call(op);
         // Two tables and a row are locked within the time of a call.
         let wait = BARRIER_WAIT.min(store.config.op_timeout / 4);
         let wait_ms = wait.as_millis().max(1);
@@ -202,12 +202,12 @@ impl PostgresBackend {
         // The statement takes its snapshot after the lock: it sees what was waited for.
         let text = format!("SET LOCAL lock_timeout = '{wait_ms}ms'; {barrier}; {statement}");
         store
-            .with_session(op, Does::Write, Purpose::Calls, give_up, async |session: &mut Session| {
+            .with_session(call, Does::Write, Purpose::Calls, async |session: &mut Session| {
                 loop {
                     let answer = session.run_to_commit(op, &text).await;
                     let again = store.now() + BARRIER_PAUSE;
                     match answer {
-                        Err(failure) if failure.retried && again + wait * 3 < give_up => {
+                        Err(failure) if failure.retried && again + wait * 3 < call.first_deadline() => {
                             store.context.sleep_until(again).await;
                         }
                         answer => return answer,

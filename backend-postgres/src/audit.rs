@@ -21,7 +21,7 @@ impl AuditLog for PostgresBackend {
             }
             None => {
                 let what = "the tables of the audit trail are missing (`leasehold init --print` shows them)";
-                schema::create(OP, &self.store, Purpose::Calls, self.store.give_up(), what).await
+                schema::create(self.store.new_call(OP), &self.store, Purpose::Calls, what).await
             }
         }
     }

@@ -31,8 +31,8 @@ impl Convert for PostgresBackend {
             let query = query.bind(micros(to.store_ttl)).bind(to.holder_info.to_json());
             query.bind(store.channel.clone()).bind(reader.map(|reader| reader.as_bytes().to_vec()))
         };
-        let give_up = store.now() + store.config.op_timeout.min(to.store_ttl);
-        let rows = store.run(OP, Does::Write, Purpose::Calls, give_up, query).await;
+        let call = store.lease_call(OP, to.store_ttl);
+        let rows = store.run(call, Does::Write, Purpose::Calls, query).await;
         let Some(row) = rows.map_err(|e| e.with_name(name))?.pop() else {
             // A corrupt row is an error, as it is for an acquire.
             let row = store.look_all(OP, std::slice::from_ref(name)).await?.pop().and_then(|look| look.row);

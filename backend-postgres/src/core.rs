@@ -22,7 +22,9 @@
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
@@ -151,9 +153,19 @@ impl Store {
         self.config.mode == Mode::Rows && self.statements.has_queue()
     }
 
-    /// When a call that begins now is given up.
-    pub(crate) fn give_up(&self) -> BootTime {
-        self.now() + self.config.op_timeout
+    /// A call that begins now.
+    pub(crate) fn new_call(&self, op: &'static str) -> Call<'_> {
+        Call::new(&self.conn.pace).named(op)
+    }
+
+    /// A call with another first deadline, or one that another task has begun.
+    pub(crate) fn call_until(&self, op: &'static str, deadline: BootTime) -> Call<'_> {
+        Call::until(&self.conn.pace, deadline).named(op)
+    }
+
+    /// A call that grants or renews for `ttl`, after which its answer is worthless.
+    pub(crate) fn lease_call(&self, op: &'static str, ttl: Duration) -> Call<'_> {
+        self.call_until(op, self.now() + self.config.op_timeout.min(ttl))
     }
 
     /// The connections of the runtime that polls this; the I/O thread's for callers without one.
@@ -189,7 +201,7 @@ impl Store {
         does: Does,
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Vec<PgRow>, BackendError> {
-        self.run(op, does, Purpose::Calls, self.give_up(), query).await
+        self.run(self.new_call(op), does, Purpose::Calls, query).await
     }
 
     /// Runs one statement, made anew for each try.
@@ -198,15 +210,15 @@ impl Store {
     /// Dropped, it closes its connection; what the statement does is unknown then.
     pub(crate) async fn run(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         purpose: Purpose,
-        give_up: BootTime,
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Vec<PgRow>, BackendError> {
+        let op = call.op();
         if purpose == Purpose::Calls && self.is_lean() && !self.pool().has_idle() {
             self.conn.refuse_closed(op)?;
-            match self.listener_calls.run(&self.conn, op, does, give_up, query()).await {
+            match self.listener_calls.run(call, does, query()).await {
                 Some(Ok(rows)) => return Ok(rows),
                 Some(Err(failure)) if !failure.retried => {
                     return Err(failure.error.without_secret(self.config.password.as_ref()));
@@ -214,7 +226,7 @@ impl Store {
                 _ => {}
             }
         }
-        self.with_session(op, does, purpose, give_up, async |session: &mut Session| {
+        self.with_session(call, does, purpose, async |session: &mut Session| {
             let mut tries = 1;
             loop {
                 self.sent.fetch_add(1, Ordering::Relaxed);
@@ -235,9 +247,8 @@ impl Store {
     /// of a prepared statement's first use. None once the client has lived long enough for preparing to pay.
     pub(crate) async fn run_unprepared(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
         statement: &Statement,
         arguments: &[Literal<'_>],
     ) -> Option<Result<Vec<PgRow>, BackendError>> {
@@ -245,12 +256,12 @@ impl Store {
             return None;
         }
         self.sent.fetch_add(1, Ordering::Relaxed);
-        let mut text = statement.with(arguments);
+        let (op, mut text) = (call.op(), statement.with(arguments));
         if self.config.pooler == Pooler::Transaction {
             text = format!("{}; {text}; COMMIT", self.conn.begin);
         }
         let run = async |session: &mut Session| session.run_text(op, does, text).await;
-        Some(self.with_session(op, does, self.idle_purpose(), give_up, run).await)
+        Some(self.with_session(call, does, self.idle_purpose(), run).await)
     }
 
     /// An idle session for locks where there is one, which spares a login; else a connection for calls.
@@ -261,31 +272,31 @@ impl Store {
     /// Does something on a connection, which is closed when that takes too long, or breaks it.
     pub(crate) async fn with_session<T>(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         purpose: Purpose,
-        give_up: BootTime,
         act: impl AsyncFnOnce(&mut Session) -> Result<T, crate::conn::session::Failure>,
     ) -> Result<T, BackendError> {
+        let op = call.op();
         self.conn.refuse_closed(op)?;
         let pool = match purpose {
             Purpose::Renewals => Arc::clone(&self.renewals),
             Purpose::Lock => Arc::clone(&self.sessions.free),
             Purpose::Calls | Purpose::Waiting => self.pool(),
         };
-        let mut taken = pool.take(op, &self.conn, give_up).await.inspect_err(|error| {
+        let mut taken = pool.take(call, &self.conn).await.inspect_err(|error| {
             if error.kind() == ErrorKind::Timeout {
                 self.give_up_idle();
             }
         })?;
         // The check must not halve the latency that a call tolerates.
-        let give_up = give_up + taken.checked_for;
+        let call = self.call_until(op, call.first_deadline() + taken.checked_for);
         let mut asking = Asking { pool: &pool, is_answered: purpose != Purpose::Renewals };
         let acting = async {
             taken.session().reap(op, &self.conn).await?;
             act(taken.session()).await
         };
-        let answer = self.conn.call(give_up).request(pin!(acting), Result::is_ok).await;
+        let answer = call.request(pin!(acting), Result::is_ok).await;
         asking.is_answered = true;
         match answer {
             Ok(Ok(answer)) => {

@@ -277,7 +277,7 @@ impl PostgresBackend {
                 let purge = store.statements.fence_purge.with(&arguments);
                 let text = format!("{}; {purge}", advance.with(&arguments));
                 let run = async |session: &mut Session| session.run_to_commit(op, &text).await;
-                store.with_session(op, Does::Write, Purpose::Calls, store.give_up(), run).await
+                store.with_session(store.new_call(op), Does::Write, Purpose::Calls, run).await
             }
         };
         // A row means that the token was accepted; without one, the mark tells why not.
@@ -321,7 +321,7 @@ impl PostgresBackend {
         let statement = &self.store.statements.fence_get;
         let query = || statement.query().bind(name.as_str().to_owned()).bind(key.to_owned());
         let (store, arguments) = (&self.store, [Literal::Name(name), Literal::Text(key)]);
-        let rows = match store.run_unprepared(OP, Does::Read, store.give_up(), statement, &arguments).await {
+        let rows = match store.run_unprepared(store.new_call(OP), Does::Read, statement, &arguments).await {
             Some(rows) => rows.map_err(|e| e.with_name(name))?,
             None => self.fenced_rows(OP, name, query).await?,
         };

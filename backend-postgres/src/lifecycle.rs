@@ -59,14 +59,15 @@ impl Store {
         found_pooler: bool,
     ) -> Result<Arc<Self>, BackendError> {
         let store = Store::new(config, context, found_pooler);
-        let give_up = store.now() + crate::conn::hosts::limit(&store.config) + store.config.op_timeout;
+        let limit = crate::conn::hosts::limit(&store.config) + store.config.op_timeout;
+        let call = store.call_until("connect", store.now() + limit);
         // On the connection that the first attempt will take.
         let purpose = if store.config.mode == Mode::Advisory { Purpose::Lock } else { Purpose::Calls };
         {
-            let ensuring = std::pin::pin!(crate::schema::ensure("connect", &store, purpose, give_up));
+            let ensuring = std::pin::pin!(crate::schema::ensure(call, &store, purpose));
             // Side by side, so that it costs no round trip. A lease then survives a server that fills up. If this
             // fails, it is tried again after the first grant.
-            let renewals = std::pin::pin!(store.renewals.warm_up(&store.conn, give_up));
+            let renewals = std::pin::pin!(store.renewals.warm_up(&store.conn, call));
             match select(ensuring, renewals).await {
                 Either::Left((ensured, renewals)) => {
                     ensured?;

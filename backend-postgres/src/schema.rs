@@ -11,7 +11,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leasehold_core::{BackendError, BootTime, ErrorKind};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ErrorKind};
 
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
@@ -62,13 +63,8 @@ pub fn rights_sql(namespace: &Namespace, role: &str) -> String {
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and must not be made, or newer than this code;
 /// [`ErrorKind::PermissionDenied`] when a right is missing, which the message names.
-pub(crate) async fn ensure(
-    op: &'static str,
-    store: &Arc<Store>,
-    purpose: Purpose,
-    give_up: BootTime,
-) -> Result<(), BackendError> {
-    let found = usable(op, store, purpose, give_up).await?;
+pub(crate) async fn ensure(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<(), BackendError> {
+    let found = usable(call, store, purpose).await?;
     store.lacks_queue.store(!found.has_queue, Ordering::Relaxed);
     // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
     if found.has_queue && store.config.pooler == Pooler::None {
@@ -79,22 +75,22 @@ pub(crate) async fn ensure(
 
 /// As [`ensure`], and adds what leases can do without: the queue, and the audit table if this role owns the others.
 pub(crate) async fn prepare(op: &'static str, store: &Arc<Store>) -> Result<(), BackendError> {
-    let found = usable(op, store, Purpose::Calls, store.give_up()).await?;
+    let found = usable(store.new_call(op), store, Purpose::Calls).await?;
     let may_create = found.is_owner && store.config.schema != SchemaMode::Refuse && found.foreign.is_empty();
     if may_create && may_write_history(op, store).await?.is_none() {
-        create(op, store, Purpose::Calls, store.give_up(), "the table of the audit trail is missing").await?;
+        create(store.new_call(op), store, Purpose::Calls, "the table of the audit trail is missing").await?;
     }
     if found.has_queue {
         return Ok(());
     }
     let block = format!("DO $queue$ {} $queue$;", in_schema(ADD_QUEUE, &store.config.namespace));
     let what = "the tables of leasehold lack the columns for the queue of waiters";
-    change(op, store, Purpose::Calls, store.give_up(), what, &block).await
+    change(store.new_call(op), store, Purpose::Calls, what, &block).await
 }
 
 /// Whether the tables have the queue now.
 pub(crate) async fn has_queue(op: &'static str, store: &Arc<Store>) -> Result<bool, BackendError> {
-    Ok(Found::look(op, store, Purpose::Calls, store.give_up()).await?.has_queue)
+    Ok(Found::look(store.new_call(op), store, Purpose::Calls).await?.has_queue)
 }
 
 /// Whether this role may write the table `history`; none if it is missing.
@@ -108,13 +104,9 @@ pub(crate) async fn may_write_history(
 }
 
 /// Creates what leases need, and returns what is there then.
-async fn usable(
-    op: &'static str,
-    store: &Arc<Store>,
-    purpose: Purpose,
-    give_up: BootTime,
-) -> Result<Found, BackendError> {
-    let mut found = Found::look(op, store, purpose, give_up).await?;
+async fn usable(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<Found, BackendError> {
+    let op = call.op();
+    let mut found = Found::look(call, store, purpose).await?;
     store.upkeep.names.store(found.names, Ordering::Relaxed);
     if let Some(what) = found.judge(op)? {
         let is_absent = !TABLES.iter().any(|table| found.has(table));
@@ -125,15 +117,15 @@ async fn usable(
                 false => "SELECT has_database_privilege(current_database(), 'CREATE') AS may".to_owned(),
             };
             let ask = async |session: &mut Session| session.run_text(op, Does::Read, text).await;
-            let rows = store.with_session(op, Does::Read, purpose, give_up, ask).await?;
+            let rows = store.with_session(call, Does::Read, purpose, ask).await?;
             let may: bool = get(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "may")?;
             return Err(match may {
                 true => ERRORS.refused(op, ErrorKind::ConfigInvalid, ABSENT),
                 false => may_not_create(op, &what, "it lacks the privilege CREATE"),
             });
         }
-        create(op, store, purpose, give_up, &what).await?;
-        found = Found::look(op, store, purpose, give_up).await?;
+        create(call, store, purpose, &what).await?;
+        found = Found::look(call, store, purpose).await?;
         if let Some(what) = found.judge(op)? {
             return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what));
         }
@@ -143,32 +135,31 @@ async fn usable(
 
 /// Creates the tables that are missing; `what` says which, for an error.
 pub(crate) async fn create(
-    op: &'static str,
+    call: Call<'_>,
     store: &Arc<Store>,
     purpose: Purpose,
-    give_up: BootTime,
     what: &str,
 ) -> Result<(), BackendError> {
     let sql = in_schema(&SCHEMA.replace("{add_queue}", ""), &store.config.namespace);
-    change(op, store, purpose, give_up, what, &sql).await
+    change(call, store, purpose, what, &sql).await
 }
 
 /// Runs DDL, one client at a time.
 async fn change(
-    op: &'static str,
+    call: Call<'_>,
     store: &Arc<Store>,
     purpose: Purpose,
-    give_up: BootTime,
     what: &str,
     sql: &str,
 ) -> Result<(), BackendError> {
+    let op = call.op();
     if store.config.schema == SchemaMode::Refuse {
         let message = format!("{what}, and schema=refuse forbids creating them: run `leasehold init`");
         return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
     }
     let text = format!("{}; SELECT pg_advisory_xact_lock({LOCK}); {sql} COMMIT", store.conn.begin);
     let made = store
-        .with_session(op, Does::Write, purpose, give_up, async |session: &mut Session| {
+        .with_session(call, Does::Write, purpose, async |session: &mut Session| {
             session.run_text(op, Does::Write, text).await.map(drop)
         })
         .await;
@@ -191,7 +182,7 @@ fn may_not_create(op: &'static str, what: &str, cause: &str) -> BackendError {
 
 /// Refuses a table `history` that is not ours. Leases work beside one.
 pub(crate) async fn refuse_foreign_history(op: &'static str, store: &Arc<Store>) -> Result<(), BackendError> {
-    let found = Found::look(op, store, Purpose::Calls, store.give_up()).await?;
+    let found = Found::look(store.new_call(op), store, Purpose::Calls).await?;
     if found.foreign.is_empty() { Ok(()) } else { Err(found.refuse_foreign(op)) }
 }
 
@@ -216,17 +207,13 @@ struct Found {
 }
 
 impl Found {
-    async fn look(
-        op: &'static str,
-        store: &Arc<Store>,
-        purpose: Purpose,
-        give_up: BootTime,
-    ) -> Result<Self, BackendError> {
+    async fn look(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<Self, BackendError> {
+        let op = call.op();
         let ask = async |session: &mut Session| match session.found.take().filter(|_| store.conn.is_new()) {
             Some(row) => Ok(vec![row]),
             None => session.run_text(op, Does::Read, store.statements.look_sql()).await,
         };
-        let rows = store.with_session(op, Does::Read, purpose, give_up, ask).await?;
+        let rows = store.with_session(call, Does::Read, purpose, ask).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Read))?;
         Ok(Found {
             schema: get(op, row, "schema")?,

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use leasehold_backend_common::call::Call;
 use leasehold_backend_common::{Pace, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime};
 use tokio::sync::watch;
@@ -67,11 +66,6 @@ impl Connector {
 
     pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
         if self.closed.load(Ordering::Acquire) { Err(ERRORS.closed(op)) } else { Ok(()) }
-    }
-
-    /// The call that began with the deadline `give_up`.
-    pub(crate) fn call(&self, give_up: BootTime) -> Call<'_> {
-        Call::until(&self.pace, give_up)
     }
 
     pub(crate) fn in_use(&self) -> InUse {

@@ -47,7 +47,7 @@ where
             let asked = match purpose {
                 // sqlx's pool pauses after a refused connection, which must not pass for a slow answer.
                 Purpose::Waiting => {
-                    conn.call(conn.now() + limit).request(asking.as_mut(), |_| false).await.ok()
+                    Call::until(&conn.pace, conn.now() + limit).request(asking.as_mut(), |_| false).await.ok()
                 }
                 _ => Call::within(&conn.pace, limit).handshake(asking).await,
             };

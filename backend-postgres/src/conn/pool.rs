@@ -28,7 +28,7 @@ use futures_util::future::{Either, select};
 use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::reconnect::{Reconnect, open_on_runtime};
 use leasehold_backend_common::turns::{Priority, Turn, Turns};
-use leasehold_core::{BackendError, BootTime, events};
+use leasehold_core::{BackendError, events};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, oneshot};
@@ -164,17 +164,17 @@ impl Pool {
         left.iter().for_each(AbortHandle::abort);
     }
 
-    /// A connection, made where none lies idle, until `give_up`.
+    /// A connection, made where none lies idle.
     ///
     /// # Errors
     /// Why there is none. Nothing was sent.
     pub(crate) async fn take(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         conn: &Arc<Connector>,
-        give_up: BootTime,
     ) -> Result<Taken, BackendError> {
-        if let Some(taken) = self.take_free(op, conn, give_up).await? {
+        let op = call.op();
+        if let Some(taken) = self.take_free(call, conn).await? {
             return Ok(taken);
         }
         let priority = match (self.purpose, op) {
@@ -183,12 +183,12 @@ impl Pool {
             _ => Priority::of_new_call(),
         };
         // The statements of a call share its deadline, so a later one goes ahead of younger calls.
-        let (queued_at, turn) = (conn.now(), self.room.take(priority, give_up));
-        let room = conn.call(give_up).queue(priority, turn).await.map_err(|why| why.error(ERRORS, op))?;
+        let (queued_at, turn) = (conn.now(), self.room.take(priority, call.first_deadline()));
+        let room = call.queue(priority, turn).await.map_err(|why| why.error(ERRORS, op))?;
         let room = room.ok_or_else(|| ERRORS.closed(op))?;
         let (Some(session), generation) = self.take_idle() else {
             conn.context.restart_timeouts(conn.now());
-            return within(op, conn, give_up, self.make(op, conn, room)).await;
+            return within(call, self.make(op, conn, room)).await;
         };
         // A connection that was put back has just had an answer. After a long wait, that gives the statement its own time.
         conn.pace.answered(queued_at, conn.now());
@@ -198,43 +198,36 @@ impl Pool {
     /// The same without waiting for others: none when all are in use.
     pub(crate) async fn take_free(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         conn: &Arc<Connector>,
-        give_up: BootTime,
     ) -> Result<Option<Taken>, BackendError> {
         let Some(room) = self.room.try_take() else { return Ok(None) };
         // The ordinary way arms no timer.
         if let (Some((mut session, since)), generation) = self.pop_idle() {
             let began = (since.elapsed() >= CHECK_AFTER).then(Instant::now);
-            if began.is_none() || self.check(op, conn, give_up, &mut session).await? {
+            if began.is_none() || self.check(call, &mut session).await? {
                 let checked_for = began.map_or(Duration::ZERO, |began| began.elapsed());
                 return Ok(Some(Taken { checked_for, ..self.taken(session, generation, room) }));
             }
             // The others have been idle for longer.
             self.close_idle();
         }
-        within(op, conn, give_up, self.make(op, conn, room)).await.map(Some)
+        within(call, self.make(call.op(), conn, room)).await.map(Some)
     }
 
     /// Opens a connection unless one is idle. A failure is left to the next call, which tries again and reports it.
-    pub(crate) async fn warm_up(self: &Arc<Self>, conn: &Arc<Connector>, give_up: BootTime) {
-        if let Ok(taken) = self.take("connect", conn, give_up).await {
+    pub(crate) async fn warm_up(self: &Arc<Self>, conn: &Arc<Connector>, call: Call<'_>) {
+        if let Ok(taken) = self.take(call, conn).await {
             taken.put_back();
         }
     }
 
     /// Whether an idle connection is still open.
-    async fn check(
-        &self,
-        op: &'static str,
-        conn: &Connector,
-        give_up: BootTime,
-        session: &mut Session,
-    ) -> Result<bool, BackendError> {
+    async fn check(&self, call: Call<'_>, session: &mut Session) -> Result<bool, BackendError> {
         let mut asking = Asking { pool: self, is_answered: false };
-        let is_open = conn.call(give_up).request(pin!(session.is_open()), |is_open| *is_open).await;
+        let is_open = call.request(pin!(session.is_open()), |is_open| *is_open).await;
         asking.is_answered = is_open.is_ok();
-        is_open.map_err(|expired| expired.error(ERRORS, op, Does::Read))
+        is_open.map_err(|expired| expired.error(ERRORS, call.op(), Does::Read))
     }
 
     /// A connection that was put back while the caller waited.
@@ -383,7 +376,7 @@ impl Pool {
         let limit = conn.now() + crate::conn::hosts::limit(&conn.config);
         loop {
             let arrived = pin!(self.arrived.notified());
-            match conn.call(limit).task(select(&mut told, arrived)).await {
+            match Call::until(&conn.pace, limit).task(select(&mut told, arrived)).await {
                 Ok(Either::Left((Ok(opened), _))) => {
                     return Some(opened.map(|session| (session, generation)));
                 }
@@ -403,12 +396,10 @@ impl Pool {
 }
 
 async fn within(
-    op: &'static str,
-    conn: &Connector,
-    give_up: BootTime,
+    call: Call<'_>,
     taking: impl Future<Output = Result<Taken, BackendError>>,
 ) -> Result<Taken, BackendError> {
-    conn.call(give_up).task(taking).await.map_err(|expired| not_opened(op, expired))?
+    call.task(taking).await.map_err(|expired| not_opened(call.op(), expired))?
 }
 
 fn not_opened(op: &'static str, expired: Expired) -> BackendError {

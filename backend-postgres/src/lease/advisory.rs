@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseName, LostCause, OwnerId,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token,
@@ -52,18 +53,19 @@ impl Store {
     /// One attempt at a lock.
     pub(crate) async fn attempt_lock(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         request: &AcquireRequest,
         not_after: i64,
-        give_up: BootTime,
     ) -> Result<Tried, BackendError> {
+        let op = call.op();
         let is_repeated = self.sessions.held(request.owner).is_some();
-        let seat = self.sessions.seat(&self.conn, op, request.owner, give_up).await?;
-        let locking = Arc::clone(self).lock(op, Arc::clone(&seat), request.clone(), not_after, give_up);
+        let seat = self.sessions.seat(&self.conn, call, request.owner).await?;
+        let locking =
+            Arc::clone(self).lock(op, Arc::clone(&seat), request.clone(), not_after, call.first_deadline());
         let locked = if is_repeated {
-            self.in_background(op, give_up, locking).await
+            self.in_background(call, locking).await
         } else {
-            self.to_its_end(op, give_up, locking).await
+            self.to_its_end(call, locking).await
         };
         let rows = match locked {
             Ok(Some(rows)) => rows,
@@ -90,13 +92,13 @@ impl Store {
             let query = || self.statements.lock_name.query().bind(request.name.as_str().to_owned());
             let (statement, name) = (&self.statements.lock_name, [Literal::Name(&request.name)]);
             // The prepared statement also repeats itself where a number was taken.
-            if !matches!(self.run_unprepared(op, Does::Write, give_up, statement, &name).await, Some(Ok(_))) {
-                self.run(op, Does::Write, self.idle_purpose(), give_up, query).await?;
+            if !matches!(self.run_unprepared(call, Does::Write, statement, &name).await, Some(Ok(_))) {
+                self.run(call, Does::Write, self.idle_purpose(), query).await?;
             }
             return tried;
         }
         match Look::read(op, row)?.row.and_then(|row| Some((row.owner?, row.live))) {
-            Some((owner, true)) if owner == request.owner => self.ask_again(op, request, give_up).await,
+            Some((owner, true)) if owner == request.owner => self.ask_again(call, request).await,
             Some((_, false)) if matches!(tried, Ok(Tried::Raced)) => {
                 // No row has a new owner, so this ends only the session of a marked grant.
                 self.evict(op, &request.name, Some(OwnerId::random())).await;
@@ -113,18 +115,19 @@ impl Store {
         seat: Arc<Seat>,
         request: AcquireRequest,
         not_after: i64,
-        give_up: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<Vec<PgRow>>, BackendError> {
-        let mut session = seat.turn(&self.context, give_up).await;
+        let call = self.call_until(op, deadline);
+        let mut session = seat.turn(&self.context, deadline).await;
         let cut_off_ms = cut_off_ms(request.store_ttl);
         let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
         let Statements { lock_acquire, lock_reacquire, .. } = &**self.statements;
         let is_guessed = session.as_ref().is_some_and(|held| !held.has_lease)
             && self.released.take(&request.name, self.now()) == Some(Hint::OwnRelease);
         let first = if is_guessed { lock_reacquire } else { lock_acquire };
-        let mut asked = self.ask(op, &seat, &mut session, give_up, query(first)).await;
+        let mut asked = self.ask(call, &seat, &mut session, query(first)).await;
         if is_guessed && matches!(&asked, Ok(Some(rows)) if rows.is_empty()) {
-            asked = self.ask(op, &seat, &mut session, give_up, query(lock_acquire)).await;
+            asked = self.ask(call, &seat, &mut session, query(lock_acquire)).await;
         }
         let read = |rows: &[PgRow]| {
             let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
@@ -153,7 +156,7 @@ impl Store {
             // A wrong guess may have left the lock too.
             let is_free = !(has_lock || is_guessed) || {
                 let query = self.statements.lock_give_back.query();
-                matches!(self.ask(op, &seat, &mut session, give_up, query).await, Ok(Some(_)))
+                matches!(self.ask(call, &seat, &mut session, query).await, Ok(Some(_)))
             };
             self.sessions.forget(request.owner, &seat);
             let held = session.take();
@@ -167,28 +170,28 @@ impl Store {
     /// The owner's own grant, whose lock another session has, or this one already.
     async fn ask_again(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         request: &AcquireRequest,
-        give_up: BootTime,
     ) -> Result<Tried, BackendError> {
         let query = || {
             let query = self.statements.lock_again.query().bind(request.name.as_str().to_owned());
             let query = query.bind(request.owner.as_bytes().to_vec()).bind(micros(request.store_ttl));
             query.bind(or_zero(request.token_floor))
         };
-        let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+        let rows = self.run(call, Does::Write, Purpose::Calls, query).await?;
         let Some(row) = rows.first() else { return Ok(Tried::Raced) };
-        let token = Token::try_from(get::<i64>(op, row, "token")?).map_err(|_| strange(op, Does::Write))?;
-        self.disown(op, &request.claim(), give_up).await;
+        let token = Token::try_from(get::<i64>(call.op(), row, "token")?)
+            .map_err(|_| strange(call.op(), Does::Write))?;
+        self.disown(call, &request.claim()).await;
         Ok(Tried::Granted(token))
     }
 
     /// Marks a grant whose end was set outside its own session.
-    async fn disown(self: &Arc<Self>, op: &'static str, claim: &Claim, give_up: BootTime) {
+    async fn disown(self: &Arc<Self>, call: Call<'_>, claim: &Claim) {
         let (name, owner) = (claim.name.as_str(), claim.owner.as_bytes());
         let query = || self.statements.lock_disown.query().bind(name.to_owned()).bind(owner.to_vec());
         // Without the mark, the name stays taken until the session's idle timeout.
-        let _ = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await;
+        let _ = self.run(call, Does::Write, Purpose::Renewals, query).await;
     }
 
     /// Renews leases, each on its own session.
@@ -212,15 +215,16 @@ impl Store {
         op: &'static str,
         renewal: &Renewal,
     ) -> Result<RenewAnswer, BackendError> {
-        let give_up = self.now() + self.config.op_timeout.min(renewal.store_ttl);
+        let call = self.lease_call(op, renewal.store_ttl);
         let Some(seat) = self.sessions.held(renewal.claim.owner) else {
-            return self.renew_elsewhere(op, renewal, None, give_up).await;
+            return self.renew_elsewhere(call, renewal, None).await;
         };
-        let renewing = Arc::clone(self).renew_on(op, Arc::clone(&seat), renewal.clone(), give_up);
-        match self.in_background(op, give_up, renewing).await? {
+        let renewing =
+            Arc::clone(self).renew_on(op, Arc::clone(&seat), renewal.clone(), call.first_deadline());
+        match self.in_background(call, renewing).await? {
             Some(answer) => Ok(answer),
             // It has ended, and its owner may have been granted the name again through another client.
-            None => self.renew_elsewhere(op, renewal, Some(seat.pid), give_up).await,
+            None => self.renew_elsewhere(call, renewal, Some(seat.pid)).await,
         }
     }
 
@@ -230,26 +234,26 @@ impl Store {
         op: &'static str,
         seat: Arc<Seat>,
         renewal: Renewal,
-        give_up: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<RenewAnswer>, BackendError> {
-        let Some(mut session) = self.context.timeout_at(give_up, seat.session.lock()).await else {
+        let Some(mut session) = self.context.timeout_at(deadline, seat.session.lock()).await else {
             let message = "the previous renewal is still in progress";
             return Err(ERRORS.unanswered(op, Does::Write, ErrorKind::Timeout, message));
         };
         let Some(held) = session.as_ref() else { return Ok(None) };
         // A session that is silent for so long is cut off by the server, if that still lives.
-        let end = give_up.max(self.now() + Duration::from_millis(held.cut_off_ms));
+        let call = self.call_until(op, deadline.max(self.now() + Duration::from_millis(held.cut_off_ms)));
         let cut_off_ms = cut_off_ms(renewal.store_ttl);
         if cut_off_ms != held.cut_off_ms {
             let query = self.statements.lock_time.query().bind(cut_off_ms.to_string());
-            let told = self.ask(op, &seat, &mut session, end, query).await;
+            let told = self.ask(call, &seat, &mut session, query).await;
             if let (Ok(Some(_)), Some(held)) = (told, session.as_mut()) {
                 held.cut_off_ms = cut_off_ms;
             }
         }
         let query =
             waiting_query(&self.statements.renew_waiting, &[&renewal], self.lock_wait(renewal.store_ttl));
-        match self.ask(op, &seat, &mut session, end, query).await {
+        match self.ask(call, &seat, &mut session, query).await {
             Ok(Some(rows)) => {
                 let answer = Renewed::first(op, &renewal, &rows).answer(op)?;
                 if matches!(answer, RenewAnswer::Lost(_)) {
@@ -268,14 +272,14 @@ impl Store {
     /// the server's process for a session that counts no more, whether the server has noticed or not.
     async fn renew_elsewhere(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         renewal: &Renewal,
         ended: Option<i32>,
-        give_up: BootTime,
     ) -> Result<RenewAnswer, BackendError> {
+        let op = call.op();
         let query =
             || self.statements.lock_stands.query().bind(renewal.claim.name.as_str().to_owned()).bind(ended);
-        let rows = match self.run(op, Does::Read, Purpose::Renewals, give_up, query).await {
+        let rows = match self.run(call, Does::Read, Purpose::Renewals, query).await {
             Ok(rows) => rows,
             // Most likely it was this client's: whoever waits for a server that is away hears of it too late.
             Err(_) if ended.is_some() => return self.ended(op, renewal).await,
@@ -286,11 +290,11 @@ impl Store {
         }
         let query =
             || waiting_query(&self.statements.renew_waiting, &[renewal], self.lock_wait(renewal.store_ttl));
-        let rows = self.run(op, Does::Write, Purpose::Renewals, give_up, query).await?;
+        let rows = self.run(call, Does::Write, Purpose::Renewals, query).await?;
         let answer = Renewed::first(op, renewal, &rows).answer(op)?;
         // A renewal that failed moved no end. If the server's clock stepped, only the lock still protects the holder.
         if matches!(answer, RenewAnswer::Renewed { .. }) {
-            self.disown(op, &renewal.claim, give_up).await;
+            self.disown(call, &renewal.claim).await;
         }
         Ok(answer)
     }
@@ -319,15 +323,14 @@ impl Store {
     /// be released.
     pub(crate) async fn release_lock(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         request: &ReleaseRequest,
-        give_up: BootTime,
     ) -> Result<Option<Released>, BackendError> {
         let Some(seat) = self.sessions.held(request.claim.owner) else { return Ok(None) };
         // What is left is for the other way.
-        let half = self.now() + give_up.since(self.now()) / 2;
-        let releasing = Arc::clone(self).release_on(op, Arc::clone(&seat), request.clone(), half);
-        let released = self.to_its_end(op, half, releasing).await;
+        let half = self.now() + call.first_deadline().since(self.now()) / 2;
+        let releasing = Arc::clone(self).release_on(call.op(), Arc::clone(&seat), request.clone(), half);
+        let released = self.to_its_end(self.call_until(call.op(), half), releasing).await;
         self.sessions.forget(request.claim.owner, &seat);
         Ok(released?.inspect(|_| self.after_release(request)))
     }
@@ -337,11 +340,12 @@ impl Store {
         op: &'static str,
         seat: Arc<Seat>,
         request: ReleaseRequest,
-        give_up: BootTime,
+        deadline: BootTime,
     ) -> Result<Option<Released>, BackendError> {
-        let mut session = seat.turn(&self.context, give_up).await;
+        let call = self.call_until(op, deadline);
+        let mut session = seat.turn(&self.context, deadline).await;
         let query = release_query(&self.statements.lock_release, &request, &self.channel);
-        let rows = self.ask(op, &seat, &mut session, give_up, query).await;
+        let rows = self.ask(call, &seat, &mut session, query).await;
         // Its lock is given up with it, but where all went well.
         let held = session.take();
         if rows?.is_none_or(|rows| rows.is_empty()) {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, Mode as Hold,
     QueueEntry, ReleaseRequest, Released, Semaphore, Token,
@@ -80,11 +81,11 @@ impl Store {
     pub(crate) async fn attempt(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
-        let began = self.now();
+        let (call, latest) = (self.lease_call(OP, request.store_ttl), self.now() + request.store_ttl);
         self.overdue.forget(&request.name, request.owner);
         let (mut late, mut raced) = (0, 0);
         loop {
-            match self.attempt_once(OP, request, began + limit, began + request.store_ttl).await? {
+            match self.attempt_once(call, request, latest).await? {
                 Tried::Granted(token) => return Ok(self.granted(Grant::of(request, token))),
                 Tried::Permits(grant) => return Ok(self.granted(grant)),
                 Tried::Held(seen) => {
@@ -129,20 +130,17 @@ impl Store {
 
     async fn attempt_once(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         request: &AcquireRequest,
-        give_up: BootTime,
         latest: BootTime,
     ) -> Result<Tried, BackendError> {
-        let call = self.conn.call(give_up).at_most(latest);
-        let not_after = &NotAfter::new(&self.conn.clock, call);
+        let op = call.op();
+        let not_after = &NotAfter::new(&self.conn.clock, call.at_most(latest));
         // Boxed, so that they do not enlarge the future of an exclusive attempt.
         match (self.config.mode, request.mode) {
-            (Mode::Rows, Hold::Shared) => {
-                Box::pin(self.attempt_reader(op, request, not_after, give_up)).await
-            }
+            (Mode::Rows, Hold::Shared) => Box::pin(self.attempt_reader(call, request, not_after)).await,
             (Mode::Rows, Hold::Permits(permits)) => {
-                Box::pin(self.attempt_permits(op, request, permits, not_after, give_up)).await
+                Box::pin(self.attempt_permits(call, request, permits, not_after)).await
             }
             (Mode::Rows, _) => {
                 if let Some(hint) = self.released.take(&request.name, self.now()) {
@@ -151,18 +149,19 @@ impl Store {
                         Hint::Notified => &self.statements.take_turn,
                     };
                     let query = || acquire_query(statement, request, not_after.stamp());
-                    let rows =
-                        self.run_for(&request.owner, op, Does::Write, Purpose::Calls, give_up, query).await?;
+                    let rows = self.run_for(&request.owner, call, Does::Write, Purpose::Calls, query).await?;
                     if !rows.is_empty() {
                         return self.tried(op, request, not_after.sent(), &rows);
                     }
                 }
                 let query = || acquire_query(&self.statements.acquire, request, not_after.stamp());
-                let rows =
-                    self.run_for(&request.owner, op, Does::Write, Purpose::Calls, give_up, query).await?;
+                let rows = self.run_for(&request.owner, call, Does::Write, Purpose::Calls, query).await?;
                 self.tried(op, request, not_after.sent(), &rows)
             }
-            (Mode::Advisory, _) => self.attempt_lock(op, request, not_after.stamp(), call.deadline()).await,
+            (Mode::Advisory, _) => {
+                let (not_after, deadline) = (not_after.stamp(), call.at_most(latest).deadline());
+                self.attempt_lock(self.call_until(op, deadline), request, not_after).await
+            }
         }
     }
 
@@ -211,38 +210,37 @@ impl Store {
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
         const OP: &str = "release";
-        let mut give_up = self.give_up();
+        let mut call = self.new_call(OP);
         self.overdue.forget(&request.claim.name, request.claim.owner);
         let mut timed_out = None;
         if self.config.mode == Mode::Advisory {
             // The session gets half of the time, which must cover a round trip.
-            give_up = give_up.max(self.now() + self.conn.pace.allowance() * 2);
-            match self.release_lock(OP, request, give_up).await {
+            call =
+                self.call_until(OP, call.first_deadline().max(self.now() + self.conn.pace.allowance() * 2));
+            match self.release_lock(call, request).await {
                 Ok(Some(released)) => return Ok(released),
                 Err(error) if error.kind() == ErrorKind::Timeout => timed_out = Some(error),
                 Ok(None) | Err(_) => {}
             }
         }
-        if self.release_as(OP, request.claim.mode, request, give_up).await? {
+        if self.release_as(call, request.claim.mode, request).await? {
             return Ok(Released::Released);
         }
         let query = |text: &Statement| release_query(text, request, &self.channel);
-        let rows =
-            self.run(OP, Does::Write, Purpose::Calls, give_up, || query(&self.statements.release)).await?;
+        let rows = self.run(call, Does::Write, Purpose::Calls, || query(&self.statements.release)).await?;
         if !rows.is_empty() {
             self.after_release(request);
             self.evict(OP, &request.claim.name, None).await;
             return Ok(Released::Released);
         }
-        let rows =
-            self.run(OP, Does::Write, Purpose::Calls, give_up, || query(&self.statements.settle)).await?;
+        let rows = self.run(call, Does::Write, Purpose::Calls, || query(&self.statements.settle)).await?;
         let row = rows.first().ok_or_else(|| strange(OP, Does::Write))?;
         if get::<i64>(OP, row, "ended")? > 0 {
             self.evict(OP, &request.claim.name, None).await;
             return Ok(Released::Released);
         }
         // The claim's mode is only a hint, and `settle` may have waited for a reader's grant.
-        if self.release_as(OP, Hold::Shared, request, give_up).await? {
+        if self.release_as(call, Hold::Shared, request).await? {
             return Ok(Released::Released);
         }
         // The release on the session may be what ended the grant.
@@ -259,10 +257,9 @@ impl Store {
     /// Whether it has released the grant as a reader's or as a permit.
     async fn release_as(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         mode: Hold,
         request: &ReleaseRequest,
-        give_up: BootTime,
     ) -> Result<bool, BackendError> {
         let name = &request.claim.name;
         let queue = match mode {
@@ -277,7 +274,7 @@ impl Store {
             Some(queue) if queue == name => statements.await_permits.query().bind(name.as_str().to_owned()),
             Some(queue) => release(&statements.release_permit).bind(queue.as_str().to_owned()),
         };
-        let rows = Box::pin(self.run(op, Does::Write, Purpose::Calls, give_up, query)).await?;
+        let rows = Box::pin(self.run(call, Does::Write, Purpose::Calls, query)).await?;
         Ok(!rows.is_empty() && queue.as_ref() != Some(name))
     }
 
@@ -294,16 +291,16 @@ impl Store {
         op: &'static str,
         names: &[&LeaseName],
     ) -> Result<Vec<Result<Look, BackendError>>, BackendError> {
-        let (statement, give_up) = (&self.statements.look, self.give_up());
+        let (statement, call) = (&self.statements.look, self.new_call(op));
         let unprepared = match names {
-            [name] => self.run_unprepared(op, Does::Read, give_up, statement, &[Literal::Names(name)]).await,
+            [name] => self.run_unprepared(call, Does::Read, statement, &[Literal::Names(name)]).await,
             _ => None,
         };
         let names: Vec<String> = names.iter().map(|name| name.as_str().to_owned()).collect();
         let query = || statement.query().bind(names.clone());
         let rows = match unprepared {
             Some(rows) => rows?,
-            None => self.run(op, Does::Read, Purpose::Calls, give_up, query).await?,
+            None => self.run(call, Does::Read, Purpose::Calls, query).await?,
         };
         Ok(rows.iter().map(|row| Look::read(op, row)).collect())
     }

@@ -73,7 +73,7 @@ impl Store {
         const OP: &str = "renew";
         let query = self.statements.lock_gone.query().bind(pids);
         let ask = async move |session: &mut Session| session.run(OP, Does::Read, query).await;
-        let rows = self.with_session(OP, Does::Read, Purpose::Renewals, self.give_up(), ask).await?;
+        let rows = self.with_session(self.new_call(OP), Does::Read, Purpose::Renewals, ask).await?;
         rows.iter().map(|row| get(OP, row, "pid")).collect()
     }
 }

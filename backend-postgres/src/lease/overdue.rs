@@ -28,9 +28,9 @@ const FRESH_FOR: Duration = Duration::from_millis(250);
 pub(crate) type Answers = Vec<Result<RenewAnswer, BackendError>>;
 
 /// One call of [`LeaseBackend::renew`](leasehold_core::LeaseBackend::renew).
-pub(crate) struct Call {
+pub(crate) struct Batch {
     pub(crate) renewals: Vec<Renewal>,
-    pub(crate) give_up: BootTime,
+    pub(crate) deadline: BootTime,
     /// Whether it has had a connection.
     pub(crate) is_sent: AtomicBool,
 }
@@ -41,7 +41,7 @@ pub(crate) struct Overdue(Mutex<Vec<Entry>>);
 
 /// Dropping it cancels the call.
 struct Entry {
-    call: Arc<Call>,
+    batch: Arc<Batch>,
     /// The leases that it may still answer for, with their places in the call.
     leases: HashMap<(LeaseName, OwnerId), usize>,
     /// The answers and when they arrived.
@@ -63,7 +63,7 @@ impl Entry {
     /// Forgets those of `renewals` for which `is_void` holds, given the renewal in this call and the place in `renewals`.
     fn forget_if(&mut self, renewals: &[Renewal], is_void: impl Fn(&Renewal, usize) -> bool) {
         for (at, key) in renewals.iter().map(key).enumerate() {
-            if self.leases.get(&key).is_some_and(|&own| is_void(&self.call.renewals[own], at)) {
+            if self.leases.get(&key).is_some_and(|&own| is_void(&self.batch.renewals[own], at)) {
                 self.leases.remove(&key);
             }
         }
@@ -92,7 +92,7 @@ impl Overdue {
     pub(crate) fn adopt(
         &self,
         context: &BackendContext,
-        call: Arc<Call>,
+        batch: Arc<Batch>,
         future: BoxFuture<'static, Answers>,
         is_pooled: bool,
     ) {
@@ -101,13 +101,13 @@ impl Overdue {
             let answers = future.await;
             tell.send_replace(Some((answers, clock.now())));
         });
-        let leases = call.renewals.iter().map(key).zip(0..).collect();
+        let leases = batch.renewals.iter().map(key).zip(0..).collect();
         let mut entries = self.0.lock();
         let running = || entries.iter().enumerate().filter(|(_, entry)| !entry.task.is_finished());
         if let Some((newest, _)) = running().nth(POOLED_MAX - 1).filter(|_| is_pooled) {
             entries.remove(newest);
         }
-        entries.push(Entry { call, leases, done, task: task.abort_handle() });
+        entries.push(Entry { batch, leases, done, task: task.abort_handle() });
     }
 
     /// The answers of the first overdue call that renews all of `renewals`; none if no call does.

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Claim, Grant, LeaseName, Permits, QueueEntry, Semaphore,
-};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{AcquireRequest, BackendError, Claim, Grant, LeaseName, Permits, QueueEntry, Semaphore};
 
 use crate::conn::login::Purpose;
 use crate::core::Store;
@@ -25,12 +24,12 @@ impl Store {
     /// With the default `not_after` it only decides, and an admitted request is [late](Tried::Late).
     pub(crate) async fn attempt_permits(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         request: &AcquireRequest,
         permits: Permits,
         not_after: &NotAfter<'_>,
-        give_up: BootTime,
     ) -> Result<Tried, BackendError> {
+        let op = call.op();
         let semaphore = Semaphore::of(&request.name).ok_or_else(|| strange(op, Does::Read))?;
         let names = semaphore.permits(permits.span);
         let query = || {
@@ -43,7 +42,7 @@ impl Store {
             let limit = request.limit_record.as_deref().map(<[u8]>::to_vec);
             query.bind(semaphore.limit().as_str().to_owned()).bind(limit).bind(self.channel.clone())
         };
-        let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+        let rows = self.run(call, Does::Write, Purpose::Calls, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
         let missed = self.late_or_raced(op, row, not_after.sent())?;
         if let Some(granted) = get::<Option<Vec<String>>>(op, row, "names")? {
@@ -60,7 +59,7 @@ impl Store {
         if get(op, row, "is_admitted")? {
             if let (Tried::Raced, Some(needed)) = (&missed, get::<Option<i32>>(op, row, "rows_needed")?) {
                 let count = ((needed.unsigned_abs() - 1) * GROWTH + 1).min(permits.span);
-                self.create_rows(op, &names[..count as usize], give_up).await?;
+                self.create_rows(call, &names[..count as usize]).await?;
             }
             return Ok(missed);
         }
@@ -81,7 +80,7 @@ impl Store {
         permits: Permits,
     ) -> Result<Duration, BackendError> {
         let request = AcquireRequest::new(claim.name.clone(), claim.owner, Duration::ZERO, self.now());
-        Ok(match self.attempt_permits(op, &request, permits, &NotAfter::default(), self.give_up()).await? {
+        Ok(match self.attempt_permits(self.new_call(op), &request, permits, &NotAfter::default()).await? {
             Tried::Held(seen) => seen.remaining.unwrap_or(QueueEntry::TTL_MAX).max(Duration::from_millis(1)),
             _ => Duration::ZERO,
         })
@@ -89,11 +88,10 @@ impl Store {
 
     pub(crate) async fn create_rows(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         names: &[LeaseName],
-        give_up: BootTime,
     ) -> Result<(), BackendError> {
         let query = || self.statements.create_rows.query().bind(texts(names));
-        self.run(op, Does::Write, Purpose::Calls, give_up, query).await.map(drop)
+        self.run(call, Does::Write, Purpose::Calls, query).await.map(drop)
     }
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{AcquireRequest, BackendError, BootTime, OwnerId};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{AcquireRequest, BackendError, OwnerId};
 
 use crate::conn::login::Purpose;
 use crate::core::Store;
@@ -15,16 +16,16 @@ use crate::lease::record::{Look, get};
 impl Store {
     pub(super) async fn attempt_reader(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         request: &AcquireRequest,
         not_after: &NotAfter<'_>,
-        give_up: BootTime,
     ) -> Result<Tried, BackendError> {
+        let op = call.op();
         let query = || {
             let query = acquire_query(&self.statements.acquire_reader, request, not_after.stamp());
             query.bind(OwnerId::random().as_bytes().to_vec()).bind(self.channel.clone())
         };
-        let rows = self.run(op, Does::Write, Purpose::Calls, give_up, query).await?;
+        let rows = self.run(call, Does::Write, Purpose::Calls, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
         let missed = self.late_or_raced(op, row, not_after.sent())?;
         if let Some(token) = get(op, row, "granted")? {

@@ -14,7 +14,7 @@ use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, is_disk_full, is_exhausted, is_lock_timeout, strange};
-use crate::lease::overdue::{Answers, Call};
+use crate::lease::overdue::{Answers, Batch};
 use crate::lease::record::{Look, get, micros, or_zero};
 use crate::statements::{PgQuery, Statement};
 
@@ -41,7 +41,7 @@ pub(crate) fn waiting_query(statement: &Statement, renewals: &[&Renewal], wait: 
 /// A call that its caller drives. If it is dropped after it was sent, it becomes overdue.
 struct Running<'a> {
     store: &'a Store,
-    call: Arc<Call>,
+    batch: Arc<Batch>,
     future: Option<BoxFuture<'static, Answers>>,
     /// An earlier call answered in its place.
     is_overtaken: bool,
@@ -49,12 +49,12 @@ struct Running<'a> {
 
 impl Drop for Running<'_> {
     fn drop(&mut self) {
-        let (store, call) = (self.store, Arc::clone(&self.call));
-        let Some(future) = self.future.take().filter(|_| call.is_sent.load(Ordering::Relaxed)) else {
+        let (store, batch) = (self.store, Arc::clone(&self.batch));
+        let Some(future) = self.future.take().filter(|_| batch.is_sent.load(Ordering::Relaxed)) else {
             return;
         };
         // Slow answers would extend it, but the client assumes that nothing arrives later than one timeout from now.
-        let (context, limit, count) = (store.context.clone(), store.config.op_timeout, call.renewals.len());
+        let (context, limit, count) = (store.context.clone(), store.config.op_timeout, batch.renewals.len());
         let until = store.now() + limit;
         let future: BoxFuture<'static, Answers> = Box::pin(async move {
             let answers = context.timeout_at(until, future).await;
@@ -64,7 +64,7 @@ impl Drop for Running<'_> {
         if is_pooled && !self.is_overtaken {
             store.renewals.went_silent();
         }
-        store.overdue.adopt(&store.context, call, future, is_pooled);
+        store.overdue.adopt(&store.context, batch, future, is_pooled);
     }
 }
 
@@ -79,7 +79,7 @@ impl Store {
         answers
     }
 
-    async fn first_answers(self: &Arc<Self>, renewals: &[Renewal], give_up: BootTime) -> Answers {
+    async fn first_answers(self: &Arc<Self>, renewals: &[Renewal], deadline: BootTime) -> Answers {
         let has_sessions = self.config.mode == Mode::Advisory
             && renewals.iter().all(|renewal| self.sessions.held(renewal.claim.owner).is_some());
         let mut earlier = pin!(self.overdue.answers(renewals, self.now()));
@@ -93,13 +93,14 @@ impl Store {
         let earlier = pin!(async {
             if is_pending && let Some(answers) = earlier.await { answers } else { pending().await }
         });
-        let call = Arc::new(Call { renewals: renewals.to_vec(), give_up, is_sent: has_sessions.into() });
-        let mut running = Running { store: self, call: Arc::clone(&call), future: None, is_overtaken: false };
+        let batch = Arc::new(Batch { renewals: renewals.to_vec(), deadline, is_sent: has_sessions.into() });
+        let mut running =
+            Running { store: self, batch: Arc::clone(&batch), future: None, is_overtaken: false };
         let store = Arc::clone(self);
         let future = running.future.insert(Box::pin(async move {
             match store.config.mode {
-                Mode::Rows => store.renew_rows(&call).await,
-                Mode::Advisory => store.renew_locks("renew", &call.renewals).await,
+                Mode::Rows => store.renew_rows(&batch).await,
+                Mode::Advisory => store.renew_locks("renew", &batch.renewals).await,
             }
         }));
         match select(future, earlier).await {
@@ -120,8 +121,8 @@ impl Store {
     }
 
     /// Renews the rows that are not locked in one statement, and then waits for each of the others.
-    async fn renew_rows(self: &Arc<Self>, call: &Call) -> Vec<Result<RenewAnswer, BackendError>> {
-        let renewals: Vec<&Renewal> = call.renewals.iter().collect();
+    async fn renew_rows(self: &Arc<Self>, batch: &Batch) -> Vec<Result<RenewAnswer, BackendError>> {
+        let renewals: Vec<&Renewal> = batch.renewals.iter().collect();
         let pick = |chosen: &[usize]| chosen.iter().map(|&i| renewals[i]).collect::<Vec<_>>();
         // A wrong hint looks like a locked row, with the right kind for the next statement.
         let hint =
@@ -132,12 +133,12 @@ impl Store {
             [(&self.statements.renew, others), (&self.statements.renew_readers, readers)]
         {
             if !chosen.is_empty() {
-                let renewed = self.renew_some(statement, &pick(&chosen), call).await;
+                let renewed = self.renew_some(statement, &pick(&chosen), batch).await;
                 chosen.into_iter().zip(renewed).for_each(|(i, renewed)| answers[i] = renewed);
             }
         }
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
-        let end = call.give_up.min(self.now() + self.lock_wait(shortest));
+        let end = batch.deadline.min(self.now() + self.lock_wait(shortest));
         let mut locked: Vec<usize> = (0..answers.len()).filter(|&i| answers[i].is_locked()).collect();
         while let Some(&first) = locked.first().filter(|_| self.now() < end) {
             let is_reader = |i: usize| matches!(answers[i], Renewed::Locked { is_reader: true });
@@ -152,7 +153,8 @@ impl Store {
             // A row that stays locked must leave time for the others.
             let share = end.since(self.now()) / (locked.len() as u32 + 1);
             let query = || waiting_query(statement, &pick(&chosen), share);
-            let rows = self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await;
+            let rows =
+                self.run(self.call_until(OP, batch.deadline), Does::Write, Purpose::Renewals, query).await;
             for (at, i) in chosen.into_iter().enumerate() {
                 answers[i] = match &rows {
                     Ok(rows) => Renewed::first(OP, renewals[i], rows.get(at..).unwrap_or_default()),
@@ -175,13 +177,13 @@ impl Store {
         self: &Arc<Self>,
         statement: &Statement,
         renewals: &[&Renewal],
-        call: &Call,
+        batch: &Batch,
     ) -> Vec<Renewed> {
         let query = || {
-            call.is_sent.store(true, Ordering::Relaxed);
+            batch.is_sent.store(true, Ordering::Relaxed);
             renew_query(statement, renewals)
         };
-        let rows = self.run(OP, Does::Write, Purpose::Renewals, call.give_up, query).await;
+        let rows = self.run(self.call_until(OP, batch.deadline), Does::Write, Purpose::Renewals, query).await;
         match rows {
             Ok(rows) if rows.len() == renewals.len() => {
                 renewals.iter().zip(&rows).map(|(renewal, row)| Renewed::read(OP, renewal, row)).collect()
@@ -191,9 +193,9 @@ impl Store {
             Err(e)
                 if (is_exhausted(&e) || is_disk_full(&e))
                     && renewals.len() > 1
-                    && self.now() < call.give_up =>
+                    && self.now() < batch.deadline =>
             {
-                Box::pin(self.renew_halves(statement, renewals, call)).await
+                Box::pin(self.renew_halves(statement, renewals, batch)).await
             }
             // One statement carried them all: nobody knows of any.
             Err(e) => renewals.iter().map(|_| Renewed::Answer(Err(e.clone()))).collect(),
@@ -209,11 +211,11 @@ impl Store {
         self: &Arc<Self>,
         statement: &Statement,
         renewals: &[&Renewal],
-        call: &Call,
+        batch: &Batch,
     ) -> Vec<Renewed> {
         let half = |first| renewals.iter().copied().skip(first).step_by(2).collect::<Vec<_>>();
-        let even = self.renew_some(statement, &half(0), call).await;
-        let mut odd = self.renew_some(statement, &half(1), call).await.into_iter();
+        let even = self.renew_some(statement, &half(0), batch).await;
+        let mut odd = self.renew_some(statement, &half(1), batch).await.into_iter();
         even.into_iter().flat_map(|answer| std::iter::once(answer).chain(odd.next())).collect()
     }
 }

@@ -2,7 +2,8 @@
 
 use futures_util::future::{BoxFuture, Either, select};
 use leasehold_backend_common::WithoutSecret as _;
-use leasehold_core::{BackendError, BootTime, Effect};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, Effect};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
 
@@ -26,16 +27,15 @@ impl<T: Send + 'static> Drop for Detaching<'_, T> {
 }
 
 impl Store {
-    /// Waits for a call until `give_up`. It runs to its end even after that, or after its caller has gone.
+    /// Waits for `work` until the call is over. It runs to its end even after that, or after its caller has gone.
     pub(crate) async fn to_its_end<T: Send + 'static>(
         &self,
-        op: &'static str,
-        give_up: BootTime,
-        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+        call: Call<'_>,
+        work: impl Future<Output = Result<T, BackendError>> + Send + 'static,
     ) -> Result<T, BackendError> {
         let mut detaching = Detaching { call: None, io: self.context.io() };
-        let done = self.conn.call(give_up).task(detaching.call.insert(Box::pin(call))).await;
-        let done = done.map_err(|expired| expired.error(ERRORS, op, Does::Write))?;
+        let done = call.task(detaching.call.insert(Box::pin(work))).await;
+        let done = done.map_err(|expired| expired.error(ERRORS, call.op(), Does::Write))?;
         detaching.call = None;
         done
     }
@@ -43,34 +43,31 @@ impl Store {
     /// The same in a task of its own, for a session that has a lease: a caller that is blocked must not keep it from renewals.
     pub(crate) async fn in_background<T: Send + 'static>(
         &self,
-        op: &'static str,
-        give_up: BootTime,
-        call: impl Future<Output = Result<T, BackendError>> + Send + 'static,
+        call: Call<'_>,
+        work: impl Future<Output = Result<T, BackendError>> + Send + 'static,
     ) -> Result<T, BackendError> {
-        let task = self.context.io().spawn(call);
+        let (op, task) = (call.op(), self.context.io().spawn(work));
         let joined = async move { task.await.unwrap_or_else(|_| Err(ERRORS.stopped(op, Does::Write))) };
-        self.to_its_end(op, give_up, joined).await
+        self.to_its_end(call, joined).await
     }
 
-    /// Runs a statement on a session, which is closed when it fails or has no answer at `end`. None when it had ended
+    /// Runs a statement on a session, which is closed when it fails or has no answer in time. None when it had ended
     /// before, and nothing was done.
     pub(crate) async fn ask(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         seat: &Seat,
         session: &mut Option<Held>,
-        end: BootTime,
         query: PgQuery,
     ) -> Result<Option<Vec<PgRow>>, BackendError> {
         let Some(held) = session else { return Ok(None) };
         self.sent.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let started = self.now();
         let failure = {
-            let running = std::pin::pin!(held.taken.session().run(op, Does::Write, query));
+            let running = std::pin::pin!(held.taken.session().run(call.op(), Does::Write, query));
             let wanted = std::pin::pin!(seat.wanted.notified());
             let asking = std::pin::pin!(select(running, wanted));
-            match self.conn.call(end).request(asking, |first| matches!(first, Either::Left((Ok(_), _)))).await
-            {
+            match call.request(asking, |first| matches!(first, Either::Left((Ok(_), _)))).await {
                 Ok(Either::Left((Ok(rows), _))) => return Ok(Some(rows)),
                 Ok(Either::Left((Err(failure), _))) => Some(failure),
                 _ => None,
@@ -78,7 +75,7 @@ impl Store {
         };
         let Some(failure) = failure else {
             *session = None;
-            return Err(ERRORS.timed_out(op, Does::Write, self.now().since(started)));
+            return Err(ERRORS.timed_out(call.op(), Does::Write, self.now().since(started)));
         };
         // The server may accept writes again before the lease expires. A real demotion ends the session anyway.
         let keeps_lease = held.has_lease && is_read_only(&failure.error);

@@ -13,6 +13,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use leasehold_backend_common::Flag;
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, OwnerId};
 use parking_lot::Mutex;
 use tokio::sync::{MutexGuard, Notify};
@@ -105,15 +106,15 @@ impl Sessions {
     pub(crate) async fn seat(
         &self,
         conn: &Arc<Connector>,
-        op: &'static str,
+        call: Call<'_>,
         owner: OwnerId,
-        give_up: BootTime,
     ) -> Result<Arc<Seat>, BackendError> {
+        let op = call.op();
         conn.refuse_closed(op)?;
         if let Some(seat) = self.held(owner) {
             return Ok(seat);
         }
-        let Some(taken) = self.free.take_free(op, conn, give_up).await? else {
+        let Some(taken) = self.free.take_free(call, conn).await? else {
             conn.refuse_closed(op)?;
             let most = self.most;
             let message = format!(

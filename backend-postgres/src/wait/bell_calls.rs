@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::listen::OP;
-use leasehold_core::{BackendError, BootTime, ErrorKind, OwnerId, ReleaseRequest, Released};
+use leasehold_core::{BackendError, ErrorKind, OwnerId, ReleaseRequest, Released};
 use sqlx::postgres::PgRow;
 
 use crate::conn::login::Purpose;
@@ -26,7 +27,7 @@ impl Store {
         if !is_spare || !self.may_hold() || self.config.op_timeout < SLICE * 2 {
             return None;
         }
-        let taken = pool.take_free(OP, &self.conn, self.give_up()).await.ok()??;
+        let taken = pool.take_free(self.new_call(OP), &self.conn).await.ok()??;
         Some(Bell { owner, taken: Some(taken), pool, context: self.context.clone(), _room: room })
     }
 
@@ -43,16 +44,15 @@ impl Store {
     pub(crate) async fn run_for(
         self: &Arc<Self>,
         owner: &OwnerId,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         purpose: Purpose,
-        give_up: BootTime,
         query: impl Fn() -> PgQuery + Send + Sync,
     ) -> Result<Vec<PgRow>, BackendError> {
         let Some(mut bell) = self.bell_of(owner) else {
-            return self.run(op, does, purpose, give_up, query).await;
+            return self.run(call, does, purpose, query).await;
         };
-        let rows = Box::pin(self.run_on(&mut bell, op, does, give_up, query())).await?;
+        let rows = Box::pin(self.run_on(&mut bell, call, does, query())).await?;
         self.bells.keep(bell);
         Ok(rows)
     }
@@ -60,16 +60,15 @@ impl Store {
     pub(super) async fn run_on(
         &self,
         bell: &mut Bell,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
         query: PgQuery,
     ) -> Result<Vec<PgRow>, BackendError> {
+        let op = call.op();
         self.conn.refuse_closed(op)?;
         let mut taken = bell.taken.take().ok_or_else(|| ERRORS.closed(op))?;
         self.sent.fetch_add(1, Ordering::Relaxed);
-        let answer =
-            self.conn.call(give_up).request(pin!(taken.session().run(op, does, query)), Result::is_ok).await;
+        let answer = call.request(pin!(taken.session().run(op, does, query)), Result::is_ok).await;
         let spoiled = match &answer {
             Ok(Ok(_)) => Spoiled::No,
             Ok(Err(failure)) => failure.spoiled,
@@ -113,8 +112,7 @@ impl Store {
         if let Some(bell) = bell.as_mut().filter(|bell| self.is_driven(bell)) {
             self.overdue.forget(&request.claim.name, request.claim.owner);
             let query = release_query(&self.statements.release_bell, request, &self.channel);
-            if let Some(row) =
-                Box::pin(self.run_on(bell, OP, Does::Write, self.give_up(), query)).await?.pop()
+            if let Some(row) = Box::pin(self.run_on(bell, self.new_call(OP), Does::Write, query)).await?.pop()
             {
                 if let Some(taken) = bell.taken.take_if(|_| get(OP, &row, "has_rung").unwrap_or(false)) {
                     taken.put_back();

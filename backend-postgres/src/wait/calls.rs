@@ -3,13 +3,12 @@
 use std::pin::pin;
 
 use futures_util::future::{Either, select};
-use leasehold_backend_common::call::Expired;
+use leasehold_backend_common::call::{Call, Expired};
 use leasehold_core::BootTime;
 use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::conn::connector::Connector;
 use crate::conn::session::Failure;
 use crate::error::{Does, ERRORS};
 use crate::statements::PgQuery;
@@ -17,15 +16,15 @@ use crate::wait::heartbeats::{Heartbeat, LOCKS_MAX};
 
 /// What the listener does between notifications.
 pub(crate) enum Request {
-    Call(Call),
+    Call(QueuedCall),
     Heartbeat(Heartbeat),
 }
 
 /// A statement for the listener's connection.
-pub(crate) struct Call {
+pub(crate) struct QueuedCall {
     pub(super) op: &'static str,
     pub(super) does: Does,
-    pub(super) give_up: BootTime,
+    pub(super) deadline: BootTime,
     pub(super) query: PgQuery,
     /// None if it was not sent.
     pub(super) answer: oneshot::Sender<Option<Result<Vec<PgRow>, Failure>>>,
@@ -33,10 +32,10 @@ pub(crate) struct Call {
 
 /// The queues of the current listener. They are closed while no connection listens.
 #[derive(Default)]
-pub(crate) struct ListenerCalls(Mutex<Option<(mpsc::Sender<Call>, mpsc::Sender<Heartbeat>)>>);
+pub(crate) struct ListenerCalls(Mutex<Option<(mpsc::Sender<QueuedCall>, mpsc::Sender<Heartbeat>)>>);
 
 /// The listener's end of its queues.
-pub(super) struct Requests(mpsc::Receiver<Call>, mpsc::Receiver<Heartbeat>);
+pub(super) struct Requests(mpsc::Receiver<QueuedCall>, mpsc::Receiver<Heartbeat>);
 
 impl Requests {
     /// Calls go first, because a heartbeat has a fallback.
@@ -79,20 +78,20 @@ impl ListenerCalls {
     /// A statement that was sent runs to its end.
     pub(crate) async fn run(
         &self,
-        conn: &Connector,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
         query: PgQuery,
     ) -> Option<Result<Vec<PgRow>, Failure>> {
         let (answer, answered) = oneshot::channel();
         let (calls, _) = self.0.lock().clone()?;
-        calls.try_send(Call { op, does, give_up, query, answer }).ok()?;
-        let expired = match conn.call(give_up).task(answered).await {
+        calls
+            .try_send(QueuedCall { op: call.op(), does, deadline: call.first_deadline(), query, answer })
+            .ok()?;
+        let expired = match call.task(answered).await {
             Ok(Ok(answer)) => return answer,
             Ok(Err(_)) => Expired::Stopped,
             Err(expired) => expired,
         };
-        Some(Err(Failure::unanswered(expired.error(ERRORS, op, does))))
+        Some(Err(Failure::unanswered(expired.error(ERRORS, call.op(), does))))
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use futures_util::future::{Either, select};
 use leasehold_backend_common::Pace;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::listen::{LOST, Listener, OP};
 use leasehold_core::{BackendError, BootTime, ErrorKind, Wakeups, async_trait, events};
 use sqlx::postgres::{PgListener, PgPool, PgPoolOptions, PgRow};
@@ -21,7 +22,7 @@ use crate::conn::session::{Failure, Session};
 use crate::core::Store;
 use crate::error::{Does, ERRORS, Spoiled, connecting, native, spoils};
 use crate::statements::PgQuery;
-use crate::wait::calls::{Call, Request, Requests};
+use crate::wait::calls::{QueuedCall, Request, Requests};
 use crate::wait::heartbeats::{Heartbeat, Heartbeats};
 use crate::wait::queue::{mode_note, query};
 use crate::{Host, SCHEME};
@@ -46,26 +47,24 @@ impl Connection {
     async fn run(
         &mut self,
         store: &Store,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
-        give_up: BootTime,
         query: PgQuery,
     ) -> Result<Vec<PgRow>, Failure> {
         store.sent.fetch_add(1, Ordering::Relaxed);
         let in_flight = store.conn.abandoned.in_flight(self.process);
-        let answer =
-            store.conn.call(give_up).request(pin!(self.listener.fetch_all(query)), Result::is_ok).await;
-        let result = answer.map_err(|expired| Failure::unanswered(expired.error(ERRORS, op, does)))?;
+        let answer = call.request(pin!(self.listener.fetch_all(query)), Result::is_ok).await;
+        let result = answer.map_err(|expired| Failure::unanswered(expired.error(ERRORS, call.op(), does)))?;
         in_flight.answered();
-        result.map_err(|e| Failure::of(op, does, e))
+        result.map_err(|e| Failure::of(call.op(), does, e))
     }
 
-    async fn call(&mut self, store: &Store, call: Call) -> Result<(), BackendError> {
-        let Call { op, does, give_up, query, answer } = call;
+    async fn call(&mut self, store: &Store, call: QueuedCall) -> Result<(), BackendError> {
+        let QueuedCall { op, does, deadline, query, answer } = call;
         if answer.is_closed() {
             return Ok(());
         }
-        let result = self.run(store, op, does, give_up, query).await;
+        let result = self.run(store, store.call_until(op, deadline), does, query).await;
         let broken = result.as_ref().err().filter(|failure| failure.spoiled != Spoiled::No);
         let broken = broken.map(|failure| failure.error.clone());
         let _ = answer.send(Some(result));
@@ -81,7 +80,7 @@ impl Connection {
         let query =
             query(&store.statements.heartbeat, &claim).bind(ttl.as_millis() as i64).bind(obsolete.clone());
         let query = query.bind(mode_note(claim.mode));
-        match self.run(store, OP, Does::Read, store.give_up(), query).await {
+        match self.run(store, store.new_call(OP), Does::Read, query).await {
             Ok(mut rows) => {
                 if let Some(row) = rows.pop()
                     && let Ok(key) = row.try_get::<i64, _>("key")
@@ -138,8 +137,7 @@ impl Listener for Connection {
     async fn ping(&mut self, store: &Store) -> Result<(), BackendError> {
         let query = if self.may_see_room { store.statements.room.query() } else { sqlx::query("SELECT 1") };
         let limit = store.config.op_timeout;
-        let answer =
-            store.conn.call(store.give_up()).request(pin!(self.listener.fetch_all(query)), |_| false).await;
+        let answer = store.new_call(OP).request(pin!(self.listener.fetch_all(query)), |_| false).await;
         match answer.ok() {
             Some(Ok(rows)) => store.hub.set_crowded(store.is_crowded(&rows, true)),
             Some(Err(e)) if self.may_see_room && spoils(&e) == Spoiled::No => {

@@ -109,7 +109,7 @@ impl Queue {
             return Ok(row);
         }
         // Nobody needs to hold a semaphore's queue, so its first waiter creates the row.
-        store.create_rows(OP, std::slice::from_ref(&claim.name), store.give_up()).await?;
+        store.create_rows(store.new_call(OP), std::slice::from_ref(&claim.name)).await?;
         Ok(store.call(OP, Does::Write, join).await?.pop())
     }
 }
@@ -142,6 +142,6 @@ impl WaitQueue for Queue {
         // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
         let purpose = if store.is_lean() { Purpose::Calls } else { Purpose::Renewals };
         let query = || query(&store.statements.leave, claim).bind(store.channel.clone());
-        store.run(OP, Does::Write, purpose, store.give_up(), query).await.map(drop)
+        store.run(store.new_call(OP), Does::Write, purpose, query).await.map(drop)
     }
 }

@@ -87,7 +87,7 @@ impl BellQueue {
         let is_blocking = !self.must_listen() && store.now() < self.until;
         let join = query(&store.statements.join_bell, claim).bind(ttl.as_millis() as i64);
         let join = join.bind(if is_blocking { BLOCKING_MARK } else { "" });
-        let row = store.run_on(&mut bell, OP, Does::Write, store.give_up(), join).await?.pop();
+        let row = store.run_on(&mut bell, store.new_call(OP), Does::Write, join).await?.pop();
         store.bells.keep_past(bell, self.until.max(store.now()));
         let Some(row) = row else { return Ok((Duration::ZERO, Next::Listen)) };
         let blocked_ms = u64::try_from(get::<i64>(OP, &row, "blocked_ms")?).unwrap_or(0);

@@ -53,15 +53,15 @@ impl Store {
         self.context.io().spawn(async move {
             let Some(store) = store.upgrade() else { return };
             // A failure is left to the first renewal or call, which tries again and reports it.
-            let give_up = store.now() + crate::conn::hosts::limit(&store.config);
-            store.renewals.warm_up(&store.conn, give_up).await;
+            let call = store.call_until("connect", store.now() + crate::conn::hosts::limit(&store.config));
+            store.renewals.warm_up(&store.conn, call).await;
             drop(raised);
             if store.is_lean() && store.config.mode == Mode::Rows {
                 // Weak: the caller's runtime may never run this.
                 let store = Arc::downgrade(&store);
                 caller.spawn(async move {
                     let Some(store) = store.upgrade() else { return };
-                    store.pool().warm_up(&store.conn, store.give_up()).await;
+                    store.pool().warm_up(&store.conn, store.new_call("connect")).await;
                     store.budget.is_lean.store(false, Ordering::Relaxed);
                 });
             } else {
@@ -101,7 +101,7 @@ impl Store {
             return Ok(!self.hub.is_crowded());
         }
         let query = || self.statements.room.query();
-        match self.run_for(owner, "waiter", Does::Read, self.idle_purpose(), self.give_up(), query).await {
+        match self.run_for(owner, self.new_call("waiter"), Does::Read, self.idle_purpose(), query).await {
             Ok(rows) => Ok(!self.is_crowded(&rows, false)),
             // The statistics are hidden from this role.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(true),
