@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use leasehold_core::{BackendError, BootTime, ErrorKind, LeaseClient};
+use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, LeaseClient};
 
 use crate::pace::{Pace, SLACK, SLOW};
 use crate::turns::Priority;
@@ -97,6 +97,11 @@ impl<'a> Call<'a> {
     /// The deadline that it began with. Another task continues the call from it, with [`Call::until`].
     pub fn first_deadline(self) -> BootTime {
         self.give_up
+    }
+
+    /// The context whose clock it uses.
+    pub fn context(self) -> &'a BackendContext {
+        self.pace.context()
     }
 
     /// Whether it is too late for another request.

@@ -178,7 +178,7 @@ impl RedisBackend {
         slot: u16,
         request: &Request,
     ) -> Result<Value, BackendError> {
-        at!(self, op, slot, server => server.run(op, Does::Write, Purpose::Calls, request, server.give_up()))
+        at!(self, op, slot, server => server.run(server.new_call(op), Does::Write, Purpose::Calls, request))
     }
 
     /// Sends a plain command that reads.
@@ -198,6 +198,6 @@ impl RedisBackend {
         names: &[&LeaseName],
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
-        at!(self, op, slot, server => server.look(op, Purpose::Calls, names, Reading::Holders, server.give_up()))
+        at!(self, op, slot, server => server.look(server.new_call(op), Purpose::Calls, names, Reading::Holders))
     }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendError, BootTime};
 use redis::Value;
 
@@ -93,35 +94,33 @@ impl Store {
     /// Fails if a replica that lacks the last write of this connection may have been promoted.
     pub(crate) async fn confirmed(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         sentinels: &Sentinels,
         wire: &Wire,
         answer: &Value,
-        give_up: BootTime,
     ) -> Result<(), BackendError> {
-        let checked = self.check(op, sentinels, wire, Subject::Write, give_up).await;
-        checked.map_err(|obstacle| unconfirmed(op, obstacle.message(), answer))
+        let checked = self.check(call, sentinels, wire, Subject::Write).await;
+        checked.map_err(|obstacle| unconfirmed(call.op(), obstacle.message(), answer))
     }
 
     /// Waits out [`ANNOUNCED_WITHIN`] if the first write would have to: that is longer than a call may take.
     pub(crate) async fn rehearse_confirmation(&self, op: &'static str, wire: &Wire) {
         if let Some(sentinels) = self.conn.sentinels.as_ref().filter(|_| !wire.server.hides_info) {
-            let give_up = self.now() + ANNOUNCED_WITHIN + PATIENCE * 2;
+            let call = self.call_until(op, self.now() + ANNOUNCED_WITHIN + PATIENCE * 2);
             // Reads need no confirmation, and a write reports what is wrong.
-            let _ = self.check(op, sentinels, wire, Subject::Rehearsal, give_up).await;
+            let _ = self.check(call, sentinels, wire, Subject::Rehearsal).await;
         }
     }
 
     async fn check(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         sentinels: &Sentinels,
         wire: &Wire,
         subject: Subject,
-        give_up: BootTime,
     ) -> Result<(), Obstacle> {
         // Less than the sixth of a ttl after which the core abandons a renewal.
-        let patience = PATIENCE.min(give_up.since(self.now()) / 8);
+        let patience = PATIENCE.min(call.first_deadline().since(self.now()) / 8);
         let round = sentinels.ask(patience, &self.context).await;
         let (mut written, mut has_prompted) = (None, subject == Subject::Rehearsal);
         let mut obstacle = Obstacle::Missing;
@@ -135,7 +134,7 @@ impl Store {
                 return Ok(());
             }
             let info = redis::cmd("INFO").arg("replication").take();
-            let seen = match self.exchange(op, Does::Read, wire, &info, give_up, "").await {
+            let seen = match self.exchange(call, Does::Read, wire, &info, "").await {
                 Ok(info) => Replication::read(info),
                 // Without INFO no replica is known to have the write.
                 Err(_) if wire.server.hides_info && wire.is_open() => Some(Replication::default()),
@@ -162,11 +161,12 @@ impl Store {
                 Err(obstacle) => obstacle,
             };
             if !std::mem::replace(&mut has_prompted, true) && seen.connected() > 0 {
-                self.prompt_replicas(op, sentinels, wire, give_up).await;
+                self.prompt_replicas(call, sentinels, wire).await;
                 continue;
             }
             let next = self.now() + PAUSE;
-            if next + patience >= give_up || (subject == Subject::Rehearsal && obstacle != Obstacle::Missing)
+            if next + patience >= call.first_deadline()
+                || (subject == Subject::Rehearsal && obstacle != Obstacle::Missing)
             {
                 return Err(obstacle);
             }
@@ -180,11 +180,11 @@ impl Store {
     }
 
     /// Makes the replicas acknowledge now. Without the right to `WAIT` they do so within a second.
-    async fn prompt_replicas(&self, op: &'static str, sentinels: &Sentinels, wire: &Wire, give_up: BootTime) {
+    async fn prompt_replicas(&self, call: Call<'_>, sentinels: &Sentinels, wire: &Wire) {
         if sentinels.may_wait() {
             // The server asks all replicas. Waiting for one, briefly, keeps the connection free for other calls.
             let wait = redis::cmd("WAIT").arg(1).arg(1).take();
-            let answer = self.exchange(op, Does::Read, wire, &wait, give_up, "").await;
+            let answer = self.exchange(call, Does::Read, wire, &wait, "").await;
             if answer.is_err_and(|error| code(&error) == Some("NOPERM")) {
                 sentinels.forbid_wait();
             }

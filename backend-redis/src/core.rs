@@ -26,6 +26,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
+use leasehold_backend_common::call::Call;
 use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_core::{
@@ -155,18 +156,18 @@ impl Store {
         let is_told = self.conn.sentinels.is_some() || self.config.in_cluster();
         let look = if is_told { Look::Later { allow_eviction } } else { Look::First { allow_eviction } };
         let wire = self.conn.open_looking(OP, Purpose::Calls, look).await?;
-        let give_up = self.now() + self.config.connect_timeout;
-        let rights = self.ask_for_rights(&wire, look, slot, give_up).await;
+        let call = self.call_until(OP, self.now() + self.config.connect_timeout);
+        let rights = self.ask_for_rights(&wire, look, slot, call).await;
         rights.without_secret(self.config.password.as_ref())?;
         // A replica that was just synchronised acknowledges nothing for up to a second. What is left is for the rest.
         let patience = self.config.connect_timeout * 3 / 4;
-        let replicated = self.replicated(OP, Does::Read, &wire, patience, give_up).await;
+        let replicated = self.replicated(call, Does::Read, &wire, patience).await;
         replicated.without_secret(self.config.password.as_ref())?;
-        self.is_replicated.store(self.forgets_nothing(&wire, give_up).await, Ordering::Relaxed);
+        self.is_replicated.store(self.forgets_nothing(&wire, call).await, Ordering::Relaxed);
         let wire = Arc::new(wire);
         self.link().0.put(Some(Arc::clone(&wire)));
         // Renewals begin within a third of a ttl: their connection is there by then, and tells now what is wrong.
-        self.renewals.wire(OP, &self.conn, Purpose::Renewals, give_up).await?;
+        self.renewals.wire(call, &self.conn, Purpose::Renewals).await?;
         Box::pin(self.rehearse_confirmation(OP, &wire)).await;
         Ok(())
     }
@@ -180,9 +181,19 @@ impl Store {
         !self.config.in_cluster() && !self.needs_declared_keys.load(Ordering::Relaxed)
     }
 
-    /// When a call that begins now times out.
-    pub(crate) fn give_up(&self) -> BootTime {
-        self.now() + self.config.op_timeout
+    /// A call that begins now.
+    pub(crate) fn new_call(&self, op: &'static str) -> Call<'_> {
+        Call::new(&self.conn.pace).named(op)
+    }
+
+    /// A call with another first deadline.
+    pub(crate) fn call_until(&self, op: &'static str, deadline: BootTime) -> Call<'_> {
+        Call::until(&self.conn.pace, deadline).named(op)
+    }
+
+    /// A call that grants or renews for `ttl`, after which its answer is worthless.
+    pub(crate) fn lease_call(&self, op: &'static str, ttl: Duration) -> Call<'_> {
+        self.call_until(op, self.now() + self.config.op_timeout.min(ttl))
     }
 
     /// Whether neither a restart nor a failover forgets what was told, as far as that could be seen when connecting.
@@ -197,14 +208,14 @@ impl Store {
 
     /// 1. Any replica may take over, also one that lags: each has to have what is told.
     /// 2. A primary that is back before it was missed goes on with what its disk has, and the replicas follow it.
-    async fn forgets_nothing(&self, wire: &Wire, give_up: BootTime) -> bool {
+    async fn forgets_nothing(&self, wire: &Wire, call: Call<'_>) -> bool {
         let wanted = self.config.wait_replicas;
         if wanted == 0 || wanted < wire.server.replicas.max(wire.watched.replicas) || !wire.server.appends {
             return false;
         }
         // A user who may not know is promised nothing.
         let fsync = redis::cmd("CONFIG").arg("GET").arg("appendfsync").take();
-        let answer = wire.call(&fsync, give_up, &self.conn.pace).await.ok();
+        let answer = wire.call(&fsync, call).await.ok();
         answer.as_ref().and_then(setting).as_deref() == Some("always")
     }
 
@@ -238,13 +249,12 @@ impl Store {
     /// The connection for what `purpose` says.
     pub(crate) async fn wire(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         purpose: Purpose,
-        give_up: BootTime,
     ) -> Result<Arc<Wire>, BackendError> {
-        self.conn.refuse_closed(op)?;
+        self.conn.refuse_closed(call.op())?;
         match purpose {
-            Purpose::Renewals => self.renewals.wire(op, &self.conn, purpose, give_up).await,
+            Purpose::Renewals => self.renewals.wire(call, &self.conn, purpose).await,
             _ => {
                 let (link, own) = self.link();
                 if let Some(wire) = link.open_wire() {
@@ -252,14 +262,14 @@ impl Store {
                 }
                 let look = Look::Later { allow_eviction: self.config.allow_eviction };
                 let is_fit = |wire: &Arc<Wire>| {
-                    !wire.is_doubted() && wire.server.judge(op, look, self.config.in_cluster()).is_ok()
+                    !wire.is_doubted() && wire.server.judge(call.op(), look, self.config.in_cluster()).is_ok()
                 };
                 if (purpose == Purpose::Release || (purpose == Purpose::Attempt && self.only_waits()))
                     && let Some(wire) = self.renewals.open_wire().filter(is_fit)
                 {
                     return Ok(wire);
                 }
-                link.wire(op, &self.conn, own, give_up).await
+                link.wire(call, &self.conn, own).await
             }
         }
     }
@@ -297,27 +307,26 @@ impl Store {
     /// Runs a script, and returns when a failover should keep what it wrote.
     pub(crate) async fn run(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         purpose: Purpose,
         request: &Request,
-        give_up: BootTime,
     ) -> Result<Value, BackendError> {
-        let mut wire = self.wire(op, purpose, give_up).await?;
-        let mut answer = self.evaluate(op, does, &wire, request, give_up).await;
+        let mut wire = self.wire(call, purpose).await?;
+        let mut answer = self.evaluate(call, does, &wire, request).await;
         if answer.as_ref().is_err_and(is_demoted) {
             // Nothing was written, and the same address may lead to the new primary by now. No borrowed connection: it
             // would lead to the same replica.
             let purpose = if purpose == Purpose::Renewals { purpose } else { Purpose::Calls };
-            wire = self.wire(op, purpose, give_up).await?;
-            answer = Box::pin(self.evaluate(op, does, &wire, request, give_up)).await;
+            wire = self.wire(call, purpose).await?;
+            answer = Box::pin(self.evaluate(call, does, &wire, request)).await;
         }
         let answer = match answer {
             Ok(value) if does == Does::Write => {
-                self.secured(op, &wire, request, &value, give_up).await.map(|()| value)
+                self.secured(call, &wire, request, &value).await.map(|()| value)
             }
             Err(e) if code(&e) == Some("ASK") => {
-                Err(Box::pin(self.checked_redirect(op, &wire, request, e, give_up)).await)
+                Err(Box::pin(self.checked_redirect(call, &wire, request, e)).await)
             }
             answer => answer,
         };
@@ -327,17 +336,16 @@ impl Store {
     /// Sends a script by its hash, and by its text when the server does not know it.
     async fn evaluate(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         wire: &Wire,
         request: &Request,
-        give_up: BootTime,
     ) -> Result<Value, BackendError> {
         let importing = self.config.is_importing.then(|| request.for_importing());
         let request = importing.as_ref().unwrap_or(request);
-        match self.ask(op, does, wire, &request.command, give_up, &request.script.text).await {
+        match self.ask(call, does, wire, &request.command, &request.script.text).await {
             Err(e) if is_unknown_script(&e) => {
-                Box::pin(self.ask(op, does, wire, &request.by_text(), give_up, &request.script.text)).await
+                Box::pin(self.ask(call, does, wire, &request.by_text(), &request.script.text)).await
             }
             answer => answer,
         }
@@ -346,22 +354,21 @@ impl Store {
     /// Waits for replicas and asks Sentinels, as far as each applies to this write.
     async fn secured(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         wire: &Wire,
         request: &Request,
         answer: &Value,
-        give_up: BootTime,
     ) -> Result<(), BackendError> {
         let mut waited_for = 0;
         if !request.is_forgettable {
-            self.replicated(op, Does::Write, wire, REPLICATED_WITHIN, give_up).await?;
+            self.replicated(call, Does::Write, wire, REPLICATED_WITHIN).await?;
             waited_for = self.config.wait_replicas;
         }
         // Whichever replica is promoted has it.
         let is_everywhere = waited_for > 0 && waited_for >= wire.server.replicas.max(wire.watched.replicas);
         match &self.conn.sentinels {
             Some(sentinels) if !is_everywhere && !is_refusal(answer) => {
-                Box::pin(self.confirmed(op, sentinels, wire, answer, give_up)).await
+                Box::pin(self.confirmed(call, sentinels, wire, answer)).await
             }
             _ => Ok(()),
         }
@@ -372,11 +379,10 @@ impl Store {
     /// failover makes of it.
     async fn replicated(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         wire: &Wire,
         patience: Duration,
-        give_up: BootTime,
     ) -> Result<(), BackendError> {
         let wanted = self.config.wait_replicas;
         if wanted == 0 {
@@ -384,10 +390,10 @@ impl Store {
         }
         let wait = redis::cmd("WAIT").arg(wanted).arg(millis(patience)).take();
         // Boxed, so that calls without `wait_replicas` do not carry this future. The others allocate once per `WAIT`.
-        match Box::pin(self.ask(op, does, wire, &wait, give_up, "")).await {
+        match Box::pin(self.ask(call, does, wire, &wait, "")).await {
             Ok(Value::Int(have)) if have >= i64::from(wanted) => Ok(()),
-            Ok(Value::Int(have)) => Err(few_replicas(op, does, wanted, have)),
-            Ok(_) => Err(strange(op, does)),
+            Ok(Value::Int(have)) => Err(few_replicas(call.op(), does, wanted, have)),
+            Ok(_) => Err(strange(call.op(), does)),
             // Whatever the server refuses here, it has done what came before.
             Err(e) if does == Does::Write => Err(e.with_unknown_effect()),
             Err(e) => Err(e),
@@ -399,11 +405,11 @@ impl Store {
         if self.config.wait_replicas == 0 {
             return Ok(());
         }
-        let give_up = self.give_up();
-        let wire = self.wire(op, Purpose::Calls, give_up).await?;
+        let call = self.new_call(op);
+        let wire = self.wire(call, Purpose::Calls).await?;
         // What is waited for is all that was done before the last command of a connection, whoever asked for it.
-        let settled = match self.ask(op, Does::Write, &wire, &redis::cmd("PING"), give_up, "").await {
-            Ok(_) => self.replicated(op, Does::Write, &wire, REPLICATED_WITHIN, give_up).await,
+        let settled = match self.ask(call, Does::Write, &wire, &redis::cmd("PING"), "").await {
+            Ok(_) => self.replicated(call, Does::Write, &wire, REPLICATED_WITHIN).await,
             Err(e) => Err(e.with_unknown_effect()),
         };
         settled.without_secret(self.config.password.as_ref())
@@ -427,41 +433,39 @@ impl Store {
         purpose: Purpose,
         command: &Cmd,
     ) -> Result<Value, BackendError> {
-        let give_up = self.give_up();
-        let wire = self.wire(op, purpose, give_up).await?;
-        let answer = self.ask(op, does, &wire, command, give_up, "").await;
+        let call = self.new_call(op);
+        let wire = self.wire(call, purpose).await?;
+        let answer = self.ask(call, does, &wire, command, "").await;
         answer.without_secret(self.config.password.as_ref())
     }
 
     /// An error still has all that the server said: it belongs to the callers above alone.
     pub(crate) async fn ask(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         wire: &Wire,
         command: &Cmd,
-        give_up: BootTime,
         source: &str,
     ) -> Result<Value, BackendError> {
         self.requests.fetch_add(1, Ordering::Relaxed);
-        self.exchange(op, does, wire, command, give_up, source).await
+        self.exchange(call, does, wire, command, source).await
     }
 
     /// As [`Store::ask`], without counting the request.
     pub(crate) async fn exchange(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         does: Does,
         wire: &Wire,
         command: &Cmd,
-        give_up: BootTime,
         source: &str,
     ) -> Result<Value, BackendError> {
         let answer = match self.config.is_importing {
-            true => Box::pin(wire.call_asking(command, give_up, &self.conn.pace)).await,
-            false => wire.call(command, give_up, &self.conn.pace).await,
+            true => Box::pin(wire.call_asking(command, call)).await,
+            false => wire.call(command, call).await,
         };
-        self.interpret(op, does, wire, answer, source)
+        self.interpret(call.op(), does, wire, answer, source)
     }
 
     /// Turns a refusal by the server, or the lack of an answer, into an error.

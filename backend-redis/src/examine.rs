@@ -168,7 +168,7 @@ impl RedisBackend {
     /// The answer, or none where the server refuses to tell.
     async fn told(&self, wire: &Wire, command: Cmd) -> Result<Option<Value>, BackendError> {
         let store = &self.store;
-        let answer = wire.call(&command, store.give_up(), &store.conn.pace).await;
+        let answer = wire.call(&command, store.new_call(OP)).await;
         let answer = answer
             .map_err(|e| e.into_error(OP, Does::Read))
             .without_secret(store.config.password.as_ref())?;

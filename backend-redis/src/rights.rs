@@ -14,7 +14,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use leasehold_core::{BackendError, BootTime, ErrorKind};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ErrorKind};
 use redis::{Cmd, Value};
 
 use crate::conn::server::Look;
@@ -33,7 +34,7 @@ impl Store {
         wire: &Wire,
         look: Look,
         slot: u16,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
         let script = &scripts::RIGHTS;
         let (key, channel) = self.keys.probe(slot);
@@ -43,23 +44,23 @@ impl Store {
         };
         let mut missing = BTreeSet::new();
         if let Some(answer) =
-            self.asked(wire, &run("EVAL", &script.text), "+eval", &mut missing, give_up).await?
+            self.asked(wire, &run("EVAL", &script.text), "+eval", &mut missing, call).await?
         {
             let last = answer.as_sequence().and_then(<[Value]>::last);
             let is_strict = matches!(last, Some(Value::BulkString(line)) if line == b"UNDECLARED");
             self.needs_declared_keys.store(is_strict, Ordering::Relaxed);
             missing.extend(failed_calls(answer));
         }
-        self.asked(wire, &run("EVALSHA", &script.hash), "+evalsha", &mut missing, give_up).await?;
-        self.asked(wire, &redis::cmd("PING"), "+ping", &mut missing, give_up).await?;
+        self.asked(wire, &run("EVALSHA", &script.hash), "+evalsha", &mut missing, call).await?;
+        self.asked(wire, &redis::cmd("PING"), "+ping", &mut missing, call).await?;
         if self.config.wait_replicas > 0 {
             // For none, which is answered at once.
             let wait = redis::cmd("WAIT").arg(0).arg(0).take();
-            self.asked(wire, &wait, "+wait", &mut missing, give_up).await?;
+            self.asked(wire, &wait, "+wait", &mut missing, call).await?;
         }
         // Not the channel that everybody's script publishes to: in RESP2 a message looks like an answer, and all later
         // answers of this connection would go to the next request.
-        self.ask_to_subscribe(wire, &key, look, &mut missing, give_up).await?;
+        self.ask_to_subscribe(wire, &key, look, &mut missing, call).await?;
         if missing.is_empty() {
             return Ok(());
         }
@@ -79,7 +80,7 @@ impl Store {
         channel: &str,
         look: Look,
         missing: &mut BTreeSet<String>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<(), BackendError> {
         // In RESP3 a subscription is acknowledged out of turn, which nothing waits for here.
         let opened;
@@ -94,7 +95,7 @@ impl Store {
         };
         for (command, right) in [("SUBSCRIBE", "+subscribe"), ("UNSUBSCRIBE", "+unsubscribe")] {
             let command = redis::cmd(command).arg(channel).take();
-            if self.asked(wire, &command, right, missing, give_up).await?.is_none() {
+            if self.asked(wire, &command, right, missing, call).await?.is_none() {
                 break;
             }
         }
@@ -108,9 +109,9 @@ impl Store {
         command: &Cmd,
         right: &str,
         missing: &mut BTreeSet<String>,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Option<Value>, BackendError> {
-        let answer = wire.call(command, give_up, &self.conn.pace).await;
+        let answer = wire.call(command, call).await;
         match answer.map_err(|e| e.into_error(OP, Does::Read))?.extract_error() {
             Ok(answer) => Ok(Some(answer)),
             Err(e) if e.code() == Some("NOPERM") => {

@@ -185,7 +185,7 @@ impl Store {
         run.arg(age.as_micros().to_string());
         // A replica has all of a script's writes, or none.
         run.is_forgettable = true;
-        match self.run(OP, Does::Write, purpose, &run, self.give_up()).await? {
+        match self.run(self.new_call(OP), Does::Write, purpose, &run).await? {
             Value::Int(removed) => u64::try_from(removed).map_err(|_| bad_floor(OP, "namespace")),
             _ => Err(strange(OP, Does::Write)),
         }

@@ -133,12 +133,12 @@ impl Connector {
         look: Look,
         wakeups: Option<Weak<Wakeups>>,
     ) -> Result<Wire, BackendError> {
-        let give_up = self.now() + config.connect_timeout;
+        let call = Call::within(&self.pace, config.connect_timeout);
         let opening = Box::pin(Wire::open(op, way, config, look, &self.clock, &self.context, wakeups));
-        match Call::within(&self.pace, config.connect_timeout).handshake(opening).await {
+        match call.handshake(opening).await {
             Some(opened) => opened,
             // Sleeps end at once when the watchdog has stopped.
-            None if self.now() < give_up => Err(closed(op)),
+            None if self.now() < call.first_deadline() => Err(closed(op)),
             None => Err(way.trouble(op, std::io::ErrorKind::TimedOut.into())),
         }
     }

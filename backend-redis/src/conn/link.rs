@@ -13,7 +13,7 @@ use std::sync::Arc;
 use futures_util::future::{Either, select};
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::reconnect::Reconnect;
-use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, events};
+use leasehold_core::{BackendContext, BackendError, ErrorKind, events};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
@@ -106,26 +106,25 @@ impl Link {
         self.reconnect.tries()
     }
 
-    /// The connection, made where there is none, until `give_up`.
+    /// The connection, made where there is none.
     ///
     /// # Errors
     /// Why there is none. Nothing was sent.
     pub(crate) async fn wire(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         conn: &Arc<Connector>,
         purpose: Purpose,
-        give_up: BootTime,
     ) -> Result<Arc<Wire>, BackendError> {
         let silent = match self.open_wire() {
             Some(wire) if purpose.trusts(&wire) => return Ok(wire),
             silent => silent,
         };
-        let made = Box::pin(self.make(op, conn, purpose));
+        let made = Box::pin(self.make(call.op(), conn, purpose));
         // It may only have been slow. The call itself is sent once: a second copy of a renewal could arrive late, with
         // a ttl that was changed meanwhile.
         let revived = Box::pin(revived(silent, &conn.context));
-        match Call::until(&conn.pace, give_up).task(select(made, revived)).await.ok() {
+        match call.task(select(made, revived)).await.ok() {
             Some(Either::Left((made, _))) => made,
             Some(Either::Right((wire, made))) => {
                 drop(made);
@@ -133,7 +132,7 @@ impl Link {
                 Ok(wire)
             }
             None => Err(refused(
-                op,
+                call.op(),
                 ErrorKind::Unavailable,
                 "connecting to the server timed out. Check that it is running and reachable; on a slow link raise connect_timeout and op_timeout in the URL",
             )),

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
-use leasehold_backend_common::{Pace, Secret, ServerClock};
+use leasehold_backend_common::{Secret, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 use redis::aio::{MultiplexedConnection, SendError};
 use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
@@ -263,29 +263,19 @@ impl Wire {
         self.driver.abort();
     }
 
-    /// One request and its answer, until `give_up`. An answer may be an error of the server.
+    /// One request and its answer. An answer may be an error of the server.
     ///
     /// Dropped, it leaves a request that may still be carried out.
-    pub(crate) async fn call(
-        &self,
-        command: &Cmd,
-        give_up: BootTime,
-        pace: &Pace,
-    ) -> Result<Value, Unanswered> {
+    pub(crate) async fn call(&self, command: &Cmd, call: Call<'_>) -> Result<Value, Unanswered> {
         let mut connection = self.connection.clone();
-        self.bounded(pin!(connection.send_packed_command(command)), give_up, pace).await
+        self.bounded(pin!(connection.send_packed_command(command)), call).await
     }
 
     /// As [`Wire::call`], right behind `ASKING`, which holds for the next request of the connection.
-    pub(crate) async fn call_asking(
-        &self,
-        command: &Cmd,
-        give_up: BootTime,
-        pace: &Pace,
-    ) -> Result<Value, Unanswered> {
+    pub(crate) async fn call_asking(&self, command: &Cmd, call: Call<'_>) -> Result<Value, Unanswered> {
         let (mut connection, mut both) = (self.connection.clone(), redis::pipe());
         both.cmd("ASKING").add_command(command.clone());
-        let call = async {
+        let request = async {
             let mut answers = connection.send_packed_commands(&both, 0, 2).await?.into_iter();
             Ok(match (answers.next(), answers.next()) {
                 // The node has redirected the request then; the missing right is the cause.
@@ -293,7 +283,7 @@ impl Wire {
                 (_, answer) => answer.unwrap_or(Value::Nil),
             })
         };
-        self.bounded(call, give_up, pace).await
+        self.bounded(request, call).await
     }
 
     /// Subscribes to channels, or unsubscribes, in one request. [`Wire::call`] cannot: each channel is acknowledged on its own.
@@ -301,11 +291,10 @@ impl Wire {
         &self,
         channels: &[String],
         is_subscribed: bool,
-        give_up: BootTime,
-        pace: &Pace,
+        call: Call<'_>,
     ) -> Result<Value, Unanswered> {
         let mut connection = self.connection.clone();
-        let call = async {
+        let request = async {
             let done = match is_subscribed {
                 true => connection.subscribe(channels).await,
                 false => connection.unsubscribe(channels).await,
@@ -316,18 +305,17 @@ impl Wire {
                 _ => Err(e),
             })
         };
-        self.bounded(call, give_up, pace).await
+        self.bounded(request, call).await
     }
 
     async fn bounded(
         &self,
-        call: impl Future<Output = Result<Value, RedisError>>,
-        give_up: BootTime,
-        pace: &Pace,
+        request: impl Future<Output = Result<Value, RedisError>>,
+        call: Call<'_>,
     ) -> Result<Value, Unanswered> {
-        let context = pace.context();
+        let context = call.context();
         let mut counted = Counted::new(self, context, context.now());
-        match Call::until(pace, give_up).request(pin!(call), Result::is_ok).await {
+        match call.request(pin!(request), Result::is_ok).await {
             Ok(Ok(value)) => {
                 counted.is_answered = true;
                 self.heard(context.now());

@@ -38,21 +38,23 @@ impl Store {
     ) -> Result<Attempt, BackendError> {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
-        let give_up = began + limit;
+        let call = self.call_until(OP, began + limit);
         if !self.conn.clock.is_known() || !self.renewals.was_connected() {
             // The first attempt on a node of a cluster, or after idle connections were dropped. Without the server's clock it
             // could be granted at any time; and by the first renewal the server may take no more connections.
             let [calls, renewals] =
-                [Purpose::Attempt, Purpose::Renewals].map(|of| Box::pin(self.wire(OP, of, give_up)));
+                [Purpose::Attempt, Purpose::Renewals].map(|of| Box::pin(self.wire(call, of)));
             futures_util::future::try_join(calls, renewals).await?;
         }
         let acquired_ms = self.conn.clock.at(request.sent_at) / 1_000;
         let record = record::held(&request.owner, acquired_ms, &request.holder_info);
         for _ in 0..DATINGS_MAX {
             // On a slow link, connecting or loading the script may have used up the first date.
-            let give_up = Call::until(&self.conn.pace, give_up).at_most(began + request.store_ttl).deadline();
+            let call = self.call_until(OP, call.at_most(began + request.store_ttl).deadline());
             let mut run = self.begin_attempt(request, record.len());
-            run.arg(&record).arg(millis(request.store_ttl)).arg(not_after(&self.conn.clock, give_up));
+            run.arg(&record)
+                .arg(millis(request.store_ttl))
+                .arg(not_after(&self.conn.clock, call.first_deadline()));
             // What an ordinary grant does without: every argument costs the server time.
             let epoch = if request.unaided { 0 } else { self.epoch.load(Ordering::Relaxed) };
             let (has_floor, is_long) = (request.token_floor.is_some(), request.store_ttl > LONG_TTL);
@@ -68,7 +70,7 @@ impl Store {
             if is_long {
                 run.arg("");
             }
-            let answer = self.run(OP, Does::Write, Purpose::Attempt, &run, give_up).await?;
+            let answer = self.run(call, Does::Write, Purpose::Attempt, &run).await?;
             match Answer::read(OP, answer)? {
                 Answer::Granted { token, server_us, namespace, permits } => {
                     self.holds_for(request.store_ttl);
@@ -108,7 +110,7 @@ impl Store {
     async fn renew_part(self: &Arc<Self>, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
         const OP: &str = "renew";
         let shortest = renewals.iter().map(|r| r.store_ttl).min().unwrap_or_default();
-        let give_up = self.now() + self.config.op_timeout.min(shortest);
+        let call = self.lease_call(OP, shortest);
         self.renewals.reconnect.pauses.hurry(shortest);
         self.holds_for(renewals.iter().map(|r| r.store_ttl).max().unwrap_or_default());
         let mut run = Request::new(
@@ -130,7 +132,7 @@ impl Store {
                 .arg(token(renewal.claim.token))
                 .arg(token(renewal.token_floor));
         }
-        let letters = match self.run(OP, Does::Write, Purpose::Renewals, &run, give_up).await {
+        let letters = match self.run(call, Does::Write, Purpose::Renewals, &run).await {
             Ok(answer) => self.letters(answer, renewals.len()),
             Err(e) => Err(e),
         };
@@ -141,7 +143,7 @@ impl Store {
         };
         let gone: Vec<&Claim> =
             renewals.iter().zip(&letters).filter(|(_, l)| **l == b'g').map(|(r, _)| &r.claim).collect();
-        let mut causes = self.causes(&gone, give_up).await.into_iter();
+        let mut causes = self.causes(&gone, call).await.into_iter();
         let answer = |(renewal, letter): (&Renewal, &u8)| {
             let answer = match letter {
                 b'r' => Ok(RenewAnswer::renewed(renewal)),
@@ -176,13 +178,13 @@ impl Store {
     async fn causes(
         self: &Arc<Self>,
         gone: &[&Claim],
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Vec<Result<LostCause, BackendError>> {
         if gone.is_empty() {
             return Vec::new();
         }
         let names: Vec<&LeaseName> = gone.iter().map(|claim| &claim.name).collect();
-        match self.look("renew", Purpose::Renewals, &names, Reading::Losses(gone), give_up).await {
+        match self.look(call, Purpose::Renewals, &names, Reading::Losses(gone)).await {
             Ok((namespace, seen)) => gone
                 .iter()
                 .zip(seen)
@@ -198,13 +200,14 @@ impl Store {
         self: &Arc<Self>,
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
-        let give_up = self.give_up();
-        let mut answer = self.release_once(request, give_up).await;
+        let call = self.new_call("release");
+        let mut answer = self.release_once(request, call).await;
         let Some(first) = answer.as_ref().err().and_then(unconfirmed_answer) else { return answer };
-        while answer.as_ref().is_err_and(BackendError::is_retryable) && self.now() + FAILOVER_PAUSE < give_up
+        while answer.as_ref().is_err_and(BackendError::is_retryable)
+            && self.now() + FAILOVER_PAUSE < call.first_deadline()
         {
             self.context.sleep(FAILOVER_PAUSE).await;
-            answer = Box::pin(self.release_once(request, give_up)).await;
+            answer = Box::pin(self.release_once(request, call)).await;
         }
         match answer {
             // The first try found the grant, and may have reached the replica.
@@ -216,35 +219,29 @@ impl Store {
     async fn release_once(
         self: &Arc<Self>,
         request: &ReleaseRequest,
-        give_up: BootTime,
+        call: Call<'_>,
     ) -> Result<Released, BackendError> {
-        const OP: &str = "release";
         let mut is_reader = request.claim.mode == Mode::Shared;
         // The mode is only a hint. A script answers 3 if the name is held in the other one.
         for _ in 0..2 {
             let run = self.release_script(request, is_reader);
-            match self.run(OP, Does::Write, Purpose::Release, &run, give_up).await? {
+            match self.run(call, Does::Write, Purpose::Release, &run).await? {
                 Value::Int(2) => break,
                 Value::Int(3) => is_reader = !is_reader,
-                answer => return released(OP, answer),
+                answer => return released(call.op(), answer),
             }
         }
-        Box::pin(self.not_released(&request.claim, give_up)).await
+        Box::pin(self.not_released(&request.claim, call)).await
     }
 
     /// Who has the name of a grant that was not there. That it was not is known: a look that fails changes the words
     /// alone.
-    async fn not_released(
-        self: &Arc<Self>,
-        claim: &Claim,
-        give_up: BootTime,
-    ) -> Result<Released, BackendError> {
+    async fn not_released(self: &Arc<Self>, claim: &Claim, call: Call<'_>) -> Result<Released, BackendError> {
         // The floor, which tells the holder's token, may not have been imported yet.
         if self.config.is_importing {
             return Ok(Released::NotHeld { by: None });
         }
-        let looked =
-            self.look("release", Purpose::Release, &[&claim.name], Reading::Losses(&[claim]), give_up).await;
+        let looked = self.look(call, Purpose::Release, &[&claim.name], Reading::Losses(&[claim])).await;
         let Some(seen) = looked.ok().and_then(|(_, mut seen)| seen.pop()) else {
             return Ok(Released::NotHeld { by: None });
         };
@@ -257,11 +254,10 @@ impl Store {
     /// Names of one slot as they are, and the floor of those of them that have none.
     pub(crate) async fn look(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         purpose: Purpose,
         names: &[&LeaseName],
         reading: Reading<'_>,
-        give_up: BootTime,
     ) -> Result<(Option<Token>, Vec<Result<Snapshot, BackendError>>), BackendError> {
         let mut run =
             Request::new(&scripts::LOOK, 1 + 5 * names.len(), 2 + 5 * names.len(), 320 * names.len());
@@ -277,8 +273,8 @@ impl Store {
             Reading::Watched => _ = run.arg("+"),
             Reading::Losses(claims) => claims.iter().for_each(|claim| _ = run.arg(claim.owner.to_hex())),
         }
-        let strange = || strange(op, Does::Read);
-        let Value::Array(answer) = self.run(op, Does::Read, purpose, &run, give_up).await? else {
+        let strange = || strange(call.op(), Does::Read);
+        let Value::Array(answer) = self.run(call, Does::Read, purpose, &run).await? else {
             return Err(strange());
         };
         let mut answer = answer.into_iter();
@@ -288,7 +284,7 @@ impl Store {
         };
         let seen: Vec<_> = answer
             .zip(names)
-            .map(|(seen, name)| read_seen(op, seen).map_err(|e| e.with_name(name)))
+            .map(|(seen, name)| read_seen(call.op(), seen).map_err(|e| e.with_name(name)))
             .collect();
         if seen.len() == names.len() { Ok((namespace, seen)) } else { Err(strange()) }
     }

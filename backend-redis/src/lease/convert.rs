@@ -43,8 +43,8 @@ impl Store {
             .arg(millis(to.store_ttl))
             .arg(floor_millis(to.store_ttl))
             .arg(to.owner.fingerprint());
-        let give_up = self.now() + self.config.op_timeout.min(to.store_ttl);
-        match self.run(OP, Does::Write, Purpose::Calls, &run, give_up).await? {
+        let call = self.lease_call(OP, to.store_ttl);
+        match self.run(call, Does::Write, Purpose::Calls, &run).await? {
             Value::BulkString(token) => {
                 let token = record::token(&token).ok_or_else(|| strange(OP, Does::Write))?;
                 self.holds_for(to.store_ttl);

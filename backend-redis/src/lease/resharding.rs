@@ -11,7 +11,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use leasehold_core::{BackendError, BootTime, ErrorKind, Renewal};
+use leasehold_backend_common::call::Call;
+use leasehold_core::{BackendError, ErrorKind, Renewal};
 use redis::Value;
 
 use crate::conn::connector::Purpose;
@@ -40,24 +41,23 @@ impl Store {
     /// answers `ASK` as soon as one key is missing.
     pub(crate) async fn checked_redirect(
         &self,
-        op: &'static str,
+        call: Call<'_>,
         wire: &Wire,
         request: &Request,
         ask: BackendError,
-        give_up: BootTime,
     ) -> BackendError {
         if request.keys().count() == 1 {
             return ask;
         }
         let probes = request.keys().map(|key| async move {
-            self.ask(op, Does::Read, wire, redis::cmd("PTTL").arg(key), give_up, "").await
+            self.ask(call, Does::Read, wire, redis::cmd("PTTL").arg(key), "").await
         });
         let answers = join_all(probes).await;
         if answers.iter().all(|answer| answer.as_ref().is_err_and(|e| asked_node(e) == asked_node(&ask))) {
             return ask;
         }
         let detail = Some("not all keys have moved".to_owned());
-        native(op, Does::Write, "", redis::make_extension_error("TRYAGAIN".to_owned(), detail))
+        native(call.op(), Does::Write, "", redis::make_extension_error("TRYAGAIN".to_owned(), detail))
     }
 
     /// Renews in one key alone: the lease or its readers. `group` is the start of the record that readers hold.
@@ -72,7 +72,7 @@ impl Store {
             let message = "the token of this name cannot be raised while its slot is being migrated";
             return Err(refused(OP, ErrorKind::Unavailable, message));
         }
-        let give_up = self.now() + self.config.op_timeout.min(renewal.store_ttl);
+        let call = self.lease_call(OP, renewal.store_ttl);
         self.holds_for(renewal.store_ttl);
         let script = if what == What::Readers { &scripts::RENEW_READER } else { &scripts::RENEW_ONE };
         let mut run = Request::new(script, 1, 4, 256);
@@ -82,6 +82,6 @@ impl Store {
         if let Some(group) = group {
             run.arg(group);
         }
-        self.run(OP, Does::Write, Purpose::Renewals, &run, give_up).await
+        self.run(call, Does::Write, Purpose::Renewals, &run).await
     }
 }

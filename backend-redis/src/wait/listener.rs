@@ -34,7 +34,7 @@ impl Listener for Subscriber {
 
     async fn connect(store: &Arc<Store>, _was_lost: bool) -> Result<Self, BackendError> {
         let limit = store.config.connect_timeout;
-        let wire = store.wire(OP, Purpose::Renewals, store.now() + limit).await?;
+        let wire = store.wire(store.call_until(OP, store.now() + limit), Purpose::Renewals).await?;
         if wire.can_subscribe {
             return Ok(Subscriber::Shared(wire));
         }
@@ -67,7 +67,7 @@ impl Listener for Subscriber {
             Subscriber::Shared(wire) => {
                 // Renewals may have moved on to another connection.
                 store.renewals.open_wire().filter(|used| Arc::ptr_eq(used, wire)).ok_or_else(lost)?;
-                store.exchange(OP, Does::Read, wire, &redis::cmd("PING"), store.give_up(), "").await.map(drop)
+                store.exchange(store.new_call(OP), Does::Read, wire, &redis::cmd("PING"), "").await.map(drop)
             }
             Subscriber::Own(sink, _) => within_timeout(store, sink.ping::<redis::Value>()).await.map(drop),
         }
@@ -107,7 +107,7 @@ async fn set_subscribed(
     channels: &[String],
     is_subscribed: bool,
 ) -> Result<(), BackendError> {
-    let answer = wire.set_subscribed(channels, is_subscribed, store.give_up(), &store.conn.pace).await;
+    let answer = wire.set_subscribed(channels, is_subscribed, store.new_call(OP)).await;
     store.interpret(OP, Does::Read, wire, answer, "").map(drop)
 }
 

@@ -61,7 +61,7 @@ impl RedisBackend {
     ) -> Result<Vec<Inspection>, BackendError> {
         let slot = names.first().map_or(0, |name| self.slot(name));
         let (namespace, seen) =
-            at!(self, OP, slot, server => server.look(OP, Purpose::Calls, names, reading, server.give_up()))?;
+            at!(self, OP, slot, server => server.look(server.new_call(OP), Purpose::Calls, names, reading))?;
         names.iter().zip(seen).map(|(&name, seen)| Ok(seen?.inspection(name.clone(), namespace))).collect()
     }
 }

@@ -113,5 +113,5 @@ async fn run(
     run.arg(keys.key(What::Lease)).arg(keys.key(What::Queue)).arg(tickets::ticket(&claim.owner, claim.mode));
     args.iter().for_each(|arg| _ = run.arg(arg));
     // As a read, because it changes no grant: a failover may forget it.
-    at!(backend, OP, backend.slot(&claim.name), server => server.run(OP, Does::Read, purpose, &run, server.give_up()))
+    at!(backend, OP, backend.slot(&claim.name), server => server.run(server.new_call(OP), Does::Read, purpose, &run))
 }
