@@ -37,6 +37,7 @@ pub struct Call<'a> {
     pace: &'a Pace,
     /// The operation that its errors name.
     op: &'static str,
+    priority: Priority,
     /// The deadline on a fast link.
     give_up: BootTime,
     /// The most that one slow answer adds.
@@ -74,13 +75,20 @@ impl<'a> Call<'a> {
     /// A call that begins now, with another timeout.
     pub fn within(pace: &'a Pace, limit: Duration) -> Self {
         let give_up = pace.context().now() + limit;
-        Call { pace, op: "connect", give_up, limit, latest: give_up + limit.saturating_mul(TIMEOUTS_MAX) }
+        Call {
+            pace,
+            op: "connect",
+            priority: Priority::New,
+            give_up,
+            limit,
+            latest: give_up + limit.saturating_mul(TIMEOUTS_MAX),
+        }
     }
 
     /// A call that began with the deadline `give_up`.
     pub fn until(pace: &'a Pace, give_up: BootTime) -> Self {
         let latest = give_up + pace.limit.saturating_mul(TIMEOUTS_MAX);
-        Call { pace, op: "connect", give_up, limit: pace.limit, latest }
+        Call { pace, op: "connect", priority: Priority::New, give_up, limit: pace.limit, latest }
     }
 
     /// This call, as part of the operation `op`. Without it, the operation is `connect`.
@@ -92,6 +100,23 @@ impl<'a> Call<'a> {
     /// The operation that its errors name.
     pub fn op(self) -> &'static str {
         self.op
+    }
+
+    /// This call, as a release.
+    #[must_use]
+    pub fn releasing(self) -> Self {
+        Call { priority: Priority::Release, ..self }
+    }
+
+    /// This call, after it has had an answer.
+    #[must_use]
+    pub fn continued(self) -> Self {
+        if self.priority() == Priority::New { Call { priority: Priority::Continued, ..self } } else { self }
+    }
+
+    /// The priority of its next request, in a pool that is not for renewals.
+    pub fn priority(self) -> Priority {
+        if self.priority == Priority::New { Priority::of_new_call() } else { self.priority }
     }
 
     /// The deadline that it began with. Another task continues the call from it, with [`Call::until`].

@@ -82,7 +82,7 @@ impl LeaseAdmin for PostgresBackend {
         let answer = store.call(OP, Does::Write, query).await;
         let rows = answer.map_err(|e| e.with_name(&request.name))?;
         if get::<i64>(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "ended")? > 0 {
-            store.evict(OP, &request.name, None).await;
+            store.evict(store.new_call(OP).continued(), &request.name, None).await;
             return Ok(Released::Released);
         }
         let mut looks = store.look(OP, &[&request.name]).await.map_err(|e| e.with_name(&request.name))?;

@@ -177,11 +177,7 @@ impl Pool {
         if let Some(taken) = self.take_free(call, conn).await? {
             return Ok(taken);
         }
-        let priority = match (self.purpose, op) {
-            (Purpose::Renewals, _) => Priority::Renewal,
-            (_, "release") => Priority::Release,
-            _ => Priority::of_new_call(),
-        };
+        let priority = if self.purpose == Purpose::Renewals { Priority::Renewal } else { call.priority() };
         // The statements of a call share its deadline, so a later one goes ahead of younger calls.
         let (queued_at, turn) = (conn.now(), self.room.take(priority, call.first_deadline()));
         let room = call.queue(priority, turn).await.map_err(|why| why.error(ERRORS, op))?;

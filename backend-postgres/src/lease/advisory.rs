@@ -71,7 +71,7 @@ impl Store {
             Ok(Some(rows)) => rows,
             Ok(None) => {
                 // It may have ended with a grant that nobody knows of, and the server not have noticed.
-                self.evict(op, &request.name, Some(request.owner)).await;
+                self.evict(self.new_call(op).continued(), &request.name, Some(request.owner)).await;
                 self.sessions.forget(request.owner, &seat);
                 return Ok(Tried::Raced);
             }
@@ -88,6 +88,7 @@ impl Store {
         if matches!(tried, Ok(Tried::Granted(_))) {
             return tried;
         }
+        let call = call.continued();
         if !get::<bool>(op, row, "present")? {
             let query = || self.statements.lock_name.query().bind(request.name.as_str().to_owned());
             let (statement, name) = (&self.statements.lock_name, [Literal::Name(&request.name)]);
@@ -101,7 +102,7 @@ impl Store {
             Some((owner, true)) if owner == request.owner => self.ask_again(call, request).await,
             Some((_, false)) if matches!(tried, Ok(Tried::Raced)) => {
                 // No row has a new owner, so this ends only the session of a marked grant.
-                self.evict(op, &request.name, Some(OwnerId::random())).await;
+                self.evict(self.new_call(op).continued(), &request.name, Some(OwnerId::random())).await;
                 tried
             }
             _ => tried,
@@ -360,13 +361,13 @@ impl Store {
 
     /// Ends the session that was granted a name, if it still has the lock and the row says that it is `owner`'s, or nobody's.
     /// Returns when it has ended.
-    pub(crate) async fn evict(self: &Arc<Self>, op: &'static str, name: &LeaseName, owner: Option<OwnerId>) {
+    pub(crate) async fn evict(self: &Arc<Self>, call: Call<'_>, name: &LeaseName, owner: Option<OwnerId>) {
         if self.config.mode == crate::Mode::Rows {
             return;
         }
         let owner = owner.map(|owner| owner.as_bytes().to_vec());
         let query = || self.statements.lock_evict.query().bind(name.as_str().to_owned()).bind(owner.clone());
         // Where this fails, the session is closed by its holder's next renewal, or cut off by the server.
-        let _ = self.call(op, Does::Write, query).await;
+        let _ = self.run(call, Does::Write, Purpose::Calls, query).await;
     }
 }

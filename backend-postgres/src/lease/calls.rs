@@ -81,7 +81,7 @@ impl Store {
     pub(crate) async fn attempt(self: &Arc<Self>, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         const OP: &str = "acquire";
         let limit = self.config.op_timeout.min(request.store_ttl);
-        let (call, latest) = (self.lease_call(OP, request.store_ttl), self.now() + request.store_ttl);
+        let (mut call, latest) = (self.lease_call(OP, request.store_ttl), self.now() + request.store_ttl);
         self.overdue.forget(&request.name, request.owner);
         let (mut late, mut raced) = (0, 0);
         loop {
@@ -114,6 +114,7 @@ impl Store {
                     }
                 }
             }
+            call = call.continued();
         }
     }
 
@@ -130,7 +131,7 @@ impl Store {
 
     async fn attempt_once(
         self: &Arc<Self>,
-        call: Call<'_>,
+        mut call: Call<'_>,
         request: &AcquireRequest,
         latest: BootTime,
     ) -> Result<Tried, BackendError> {
@@ -153,6 +154,7 @@ impl Store {
                     if !rows.is_empty() {
                         return self.tried(op, request, not_after.sent(), &rows);
                     }
+                    call = call.continued();
                 }
                 let query = || acquire_query(&self.statements.acquire, request, not_after.stamp());
                 let rows = self.run_for(&request.owner, call, Does::Write, Purpose::Calls, query).await?;
@@ -210,13 +212,13 @@ impl Store {
         request: &ReleaseRequest,
     ) -> Result<Released, BackendError> {
         const OP: &str = "release";
-        let mut call = self.new_call(OP);
+        let mut call = self.new_call(OP).releasing();
         self.overdue.forget(&request.claim.name, request.claim.owner);
         let mut timed_out = None;
         if self.config.mode == Mode::Advisory {
             // The session gets half of the time, which must cover a round trip.
-            call =
-                self.call_until(OP, call.first_deadline().max(self.now() + self.conn.pace.allowance() * 2));
+            let deadline = call.first_deadline().max(self.now() + self.conn.pace.allowance() * 2);
+            call = self.call_until(OP, deadline).releasing();
             match self.release_lock(call, request).await {
                 Ok(Some(released)) => return Ok(released),
                 Err(error) if error.kind() == ErrorKind::Timeout => timed_out = Some(error),
@@ -230,13 +232,13 @@ impl Store {
         let rows = self.run(call, Does::Write, Purpose::Calls, || query(&self.statements.release)).await?;
         if !rows.is_empty() {
             self.after_release(request);
-            self.evict(OP, &request.claim.name, None).await;
+            self.evict(self.new_call(OP).releasing(), &request.claim.name, None).await;
             return Ok(Released::Released);
         }
         let rows = self.run(call, Does::Write, Purpose::Calls, || query(&self.statements.settle)).await?;
         let row = rows.first().ok_or_else(|| strange(OP, Does::Write))?;
         if get::<i64>(OP, row, "ended")? > 0 {
-            self.evict(OP, &request.claim.name, None).await;
+            self.evict(self.new_call(OP).releasing(), &request.claim.name, None).await;
             return Ok(Released::Released);
         }
         // The claim's mode is only a hint, and `settle` may have waited for a reader's grant.

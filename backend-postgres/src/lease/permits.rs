@@ -59,7 +59,7 @@ impl Store {
         if get(op, row, "is_admitted")? {
             if let (Tried::Raced, Some(needed)) = (&missed, get::<Option<i32>>(op, row, "rows_needed")?) {
                 let count = ((needed.unsigned_abs() - 1) * GROWTH + 1).min(permits.span);
-                self.create_rows(call, &names[..count as usize]).await?;
+                self.create_rows(call.continued(), &names[..count as usize]).await?;
             }
             return Ok(missed);
         }
@@ -75,12 +75,12 @@ impl Store {
     /// stores it cannot tell: its snapshot may precede a release that did not see the entry.
     pub(crate) async fn permits_blocked_for(
         self: &Arc<Self>,
-        op: &'static str,
+        call: Call<'_>,
         claim: &Claim,
         permits: Permits,
     ) -> Result<Duration, BackendError> {
         let request = AcquireRequest::new(claim.name.clone(), claim.owner, Duration::ZERO, self.now());
-        Ok(match self.attempt_permits(self.new_call(op), &request, permits, &NotAfter::default()).await? {
+        Ok(match self.attempt_permits(call, &request, permits, &NotAfter::default()).await? {
             Tried::Held(seen) => seen.remaining.unwrap_or(QueueEntry::TTL_MAX).max(Duration::from_millis(1)),
             _ => Duration::ZERO,
         })

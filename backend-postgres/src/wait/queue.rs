@@ -109,8 +109,9 @@ impl Queue {
             return Ok(row);
         }
         // Nobody needs to hold a semaphore's queue, so its first waiter creates the row.
-        store.create_rows(store.new_call(OP), std::slice::from_ref(&claim.name)).await?;
-        Ok(store.call(OP, Does::Write, join).await?.pop())
+        let call = store.new_call(OP).continued();
+        store.create_rows(call, std::slice::from_ref(&claim.name)).await?;
+        Ok(store.run(call, Does::Write, Purpose::Calls, join).await?.pop())
     }
 }
 
@@ -128,7 +129,7 @@ impl WaitQueue for Queue {
             && row.try_get("waiting").is_ok_and(|waiting: i32| waiting >= LONG);
         self.is_long.store(is_long, Ordering::Relaxed);
         if let Hold::Permits(permits) = claim.mode {
-            return store.permits_blocked_for(OP, claim, permits).await;
+            return store.permits_blocked_for(store.new_call(OP).continued(), claim, permits).await;
         }
         let blocked_ms: i64 = get(OP, &row, "blocked_ms")?;
         Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))

@@ -14,6 +14,7 @@ mod from_sqlx;
 mod golden;
 mod modes;
 mod observe;
+mod priority;
 mod queue;
 mod reacquire;
 mod schema_changes;
