@@ -2,9 +2,11 @@
 
 use std::pin::pin;
 
+use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
-use leasehold_backend_common::call::{Call, Expired};
-use leasehold_core::BootTime;
+use leasehold_backend_common::call::Call;
+use leasehold_backend_common::listen::LOST;
+use leasehold_core::{BackendError, BootTime, ErrorKind};
 use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
 use tokio::sync::{mpsc, oneshot};
@@ -87,11 +89,40 @@ impl ListenerCalls {
         calls
             .try_send(QueuedCall { op: call.op(), does, deadline: call.first_deadline(), query, answer })
             .ok()?;
-        let expired = match call.task(answered).await {
+        let error = match call.task(answered).await {
             Ok(Ok(answer)) => return answer,
-            Ok(Err(_)) => Expired::Stopped,
-            Err(expired) => expired,
+            Ok(Err(_)) => dropped(call, does),
+            Err(expired) => expired.error(ERRORS, call.op(), does),
         };
-        Some(Err(Failure::unanswered(expired.error(ERRORS, call.op(), does))))
+        Some(Err(Failure::unanswered(error)))
+    }
+}
+
+/// The error of a statement that the listener has dropped, perhaps after sending it.
+fn dropped(call: Call<'_>, does: Does) -> BackendError {
+    // Sleeps end at once when the watchdog has stopped.
+    match call.context().sleep_until(BootTime::MAX).now_or_never() {
+        Some(()) => ERRORS.stopped(call.op(), does),
+        None => ERRORS.unanswered(call.op(), does, ErrorKind::Unavailable, LOST),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use leasehold_backend_common::Pace;
+    use leasehold_core::{Effect, Watchdog};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_dropped_statement_can_be_retried() {
+        let (watchdog, calls) = (Watchdog::start().expect("threads"), ListenerCalls::default());
+        let (pace, mut requests) = (Pace::new(watchdog.context(), Duration::from_secs(60)), calls.accept());
+        let running = calls.run(Call::new(&pace), Does::Write, sqlx::query("SELECT"));
+        let (answer, ()) = tokio::join!(running, async { drop(requests.next().await) });
+        let error = answer.and_then(Result::err).expect("a failure").error;
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::Unknown));
     }
 }
