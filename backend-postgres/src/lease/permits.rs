@@ -40,7 +40,9 @@ impl Store {
                 [permits.count, permits.capacity, permits.usable, permits.spared].map(|n| n.min(1 << 24));
             let query = numbers.into_iter().fold(query, |query, number| query.bind(number as i32));
             let limit = request.limit_record.as_deref().map(<[u8]>::to_vec);
-            query.bind(semaphore.limit().as_str().to_owned()).bind(limit).bind(self.channel.clone())
+            let further = if permits.count > 1 { request.further_info().to_json() } else { String::new() };
+            let query = query.bind(semaphore.limit().as_str().to_owned()).bind(limit);
+            query.bind(self.channel.clone()).bind(further)
         };
         let rows = self.run(call, Does::Write, Purpose::Calls, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;

@@ -7,7 +7,7 @@
 -- A missing row cannot be locked. The client then creates it (`create_rows.sql`) and asks again.
 --
 -- $1 the queue's name  $2 to $6 as in `acquire.sql`  $7 the permits' names  $8 count  $9 capacity  $10 usable  $11 spared
--- $12 the limit's name  $13 its expected value, or NULL  $14 channel
+-- $12 the limit's name  $13 its expected value, or NULL  $14 channel  $15 holder info of the further permits
 -- Returns one row: the permits and their tokens, or NULL and what was seen, with the permit that expires first.
 WITH ahead AS MATERIALIZED (
     SELECT coalesce(substring(l.info FROM '"leasehold[.]permits":"(\d{1,9})"')::int, 1) AS count,
@@ -65,7 +65,7 @@ WITH ahead AS MATERIALIZED (
        AND CASE WHEN t.is_retry THEN k.own = $8 ELSE k.own = 0 AND k.nrs[t.owed + $8] <= $10 AND {now_us} <= $6 END
 ), granted AS (
     UPDATE leasehold.leases AS l
-       SET owner = $2, info = CASE WHEN l.name = c.names[1] THEN $5 ELSE '' END,
+       SET owner = $2, info = CASE WHEN l.name = c.names[1] THEN $5 ELSE $15 END,
            token = CASE WHEN c.is_retry AND l.token > $4 THEN l.token
                         ELSE (SELECT {next_token} FROM (SELECT GREATEST($4, m.value, l.token) AS high) AS h) END,
            token_at = clock_timestamp(), expires_at = clock_timestamp() + $3 * interval '1 microsecond',

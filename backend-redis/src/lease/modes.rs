@@ -42,6 +42,7 @@ impl Store {
                 run.arg(self.keys.of(&semaphore.limit()).key(What::Values));
                 run.arg(ticket(&request.owner, request.mode)).arg(self.keys.terms(&semaphore, permits));
                 run.arg(limit.unwrap_or_default());
+                run.arg(if permits.count > 1 { request.further_info().to_json() } else { String::new() });
                 run
             }
             _ => begin(&scripts::ACQUIRE, 4),

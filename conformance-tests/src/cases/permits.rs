@@ -15,6 +15,7 @@ use super::reader_list::{is_released, is_renewed};
 use super::readers::{costs_two_calls, woken_within};
 use super::semaphore::semaphore;
 use crate::case::{check, take};
+use crate::shipped::Deployment;
 use crate::{Bench, Failed, Node};
 
 /// A fresh owner's request for `count` permits of `limit`, which compares no stored limit.
@@ -66,6 +67,15 @@ pub(crate) async fn retried_request_gets_the_same_permits(bench: Bench) -> Resul
     check!(
         first.holder.as_ref().is_some_and(|it| it.info.label() == "a caller"),
         "expected the first permit to show its holder's label, got {first:?}"
+    );
+
+    let further =
+        b.store_inspect(&claims[1].name).await?.holder().map(|it| it.info.clone()).unwrap_or_default();
+    let linked = HolderInfo::new("a caller", [("leasehold.with", request.owner.fingerprint())])?;
+    // A third party's store may predate this rule.
+    check!(
+        further == linked || Deployment::of(bench.store()).is_none(),
+        "expected the second permit to show {linked:?}, got {further:?}"
     );
 
     let bare = Claim::new(claims[1].name.clone(), request.owner, None);

@@ -218,8 +218,8 @@ pub struct Facets<'a> {
     /// 2. Compare [`AcquireRequest::limit_record`]. A change of that value either precedes the step, or finds its permits.
     /// 3. Decide by [`Mode::admit`](crate::Mode::admit). The [holder](crate::Semaphore::first_waiter) of the request's name
     ///    precedes its queue.
-    /// 4. Grant each permit as an exclusive lease of the owner, and remove the owner's queue entry. Only the first permit has
-    ///    the holder information.
+    /// 4. Grant each permit as an exclusive lease of the owner, and remove the owner's queue entry. The first permit has the
+    ///    holder information, and the others should have [`AcquireRequest::further_info`].
     ///
     /// A refusal shows the permit that expires first, and [`Contention::largest_ahead`]. The release of a permit whose claim
     /// has the mode, and the removal of an entry, notify at least the first waiter.

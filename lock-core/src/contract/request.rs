@@ -105,6 +105,14 @@ impl AcquireRequest {
         if is_near { clock_us.max(self.token_time_us) } else { clock_us }
     }
 
+    /// The holder information of each permit after the first: the start of the label, and the owner's fingerprint as
+    /// `leasehold.with`. The first permit has the metadata, which may leave no room for that.
+    pub fn further_info(&self) -> HolderInfo {
+        const LABEL_CHARS_MAX: usize = 256;
+        let label: String = self.holder_info.label().chars().take(LABEL_CHARS_MAX).collect();
+        HolderInfo::new(label, [(HolderInfo::BUNDLE_KEY, self.owner.fingerprint())]).unwrap_or_default()
+    }
+
     /// The claim that releases this attempt, whether or not it was granted.
     pub fn claim(&self) -> Claim {
         Claim { name: self.name.clone(), owner: self.owner, token: None, mode: self.mode }

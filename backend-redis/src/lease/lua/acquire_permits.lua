@@ -1,9 +1,10 @@
 -- Grants permits of a semaphore, all or none, as `Facets::grants_permits` describes. Not for a cluster.
 -- KEYS: lease and floor of the semaphore's queue, namespace, queue, the fenced values with the limit.
--- ARGV: ticket, terms, `=` and the limit that they follow from (or empty), then as for every attempt.
+-- ARGV: ticket, terms, `=` and the limit that they follow from (or empty), the holder information of the further permits,
+-- then as for every attempt.
 -- A grant also has the index and token of each permit. A refusal also has the time for which it lasts in ms, and the most that
 -- an earlier waiter needs; it has nothing if the limit has changed.
-local ticket, terms, limit, ARGV = ARGV[1], ARGV[2], ARGV[3], {unpack(ARGV, 4)}
+local ticket, terms, limit, further, ARGV = ARGV[1], ARGV[2], ARGV[3], ARGV[4], {unpack(ARGV, 5)}
 --include grant.lua
 --include queue.lua
 --include permits.lua
@@ -35,7 +36,7 @@ end
 
 local tokens, namespace = {}, ''
 for n, index in ipairs(chosen) do
-  local answer = grant({permit(index, 'l'), permit(index, 'f'), KEYS[3]}, n == 1 and ARGV[1] or string.sub(ARGV[1], 1, 68))
+  local answer = grant({permit(index, 'l'), permit(index, 'f'), KEYS[3]}, n == 1 and ARGV[1] or string.sub(ARGV[1], 1, 68) .. further)
   if type(answer) == 'table' then
     if answer[1] ~= 'granted' then
       for earlier = 1, n - 1 do

@@ -13,8 +13,6 @@ use crate::{
 
 /// How many permits are acquired or released concurrently.
 const CONCURRENT_MAX: usize = 32;
-/// How much of the holder's label the further permits carry.
-const LABEL_CHARS_MAX: usize = 256;
 
 /// Acquires all of `claims` as exclusive leases. After a refusal, returns it with the number of claims that may be held.
 pub(super) async fn acquire_all(
@@ -34,14 +32,12 @@ pub(super) async fn acquire_all(
     };
     // Each round of requests has the client's whole timeout. The attempt still ends within its TTL.
     context.restart_timeouts(context.now());
-    let mut all = match store.acquire(&ask(&claims[0], &request.holder_info)).await? {
+    let first = ask(&claims[0], &request.holder_info);
+    let mut all = match store.acquire(&first).await? {
         Attempt::Granted(grant) => grant,
         Attempt::Held(seen) => return Ok(Err((seen, 0))),
     };
-    // The first permit has the metadata, which may leave no room for the link to it.
-    let label: String = request.holder_info.label().chars().take(LABEL_CHARS_MAX).collect();
-    let link =
-        HolderInfo::new(label, [(HolderInfo::BUNDLE_KEY, all.owner.fingerprint())]).unwrap_or_default();
+    let link = AcquireRequest { owner: all.owner, ..first }.further_info();
     let mut asked = 1;
     for chunk in claims[1..].chunks(CONCURRENT_MAX) {
         context.restart_timeouts(context.now());

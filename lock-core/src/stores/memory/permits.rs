@@ -2,8 +2,8 @@
 
 use super::Contents;
 use crate::{
-    AcquireRequest, Attempt, BootTime, Claim, Contention, Grant, HolderInfo, LeaseName, Mode, Permits,
-    Record, Semaphore, TokenError,
+    AcquireRequest, Attempt, BootTime, Claim, Contention, Grant, LeaseName, Mode, Permits, Record, Semaphore,
+    TokenError,
 };
 
 impl Contents {
@@ -61,13 +61,15 @@ impl Contents {
             (AcquireRequest { mode: Mode::Exclusive, ..request.clone() }, Vec::new());
         for index in chosen {
             one.name = names[index as usize].clone();
+            if decided.len() == 1 {
+                one.holder_info = request.further_info();
+            }
             match Record::acquire(self.read(&one.name), &one, now, clock_us, self.floor)? {
                 (Attempt::Granted(grant), write) => {
                     decided.push((Grant { mode: request.mode, ..grant }, write))
                 }
                 (refused, _) => return Ok(refused),
             }
-            one.holder_info = HolderInfo::default();
         }
         let mut all: Option<Grant> = None;
         for (grant, write) in decided {
