@@ -462,6 +462,8 @@ pub const CASES: &[Case] = cases! {
         => semaphore::paused_waiter_rejoins;
     "semaphore/retried_request_gets_the_same_permits" needs [Need::PERMITS] proven_by [RetryIsAnotherHolder, PermitsArePartial]
         => permits::retried_request_gets_the_same_permits;
+    "semaphore/high_permits_are_counted" needs [Need::PERMITS] proven_by [RetryIsAnotherHolder]
+        => permits::high_permits_are_counted;
     "semaphore/outdated_request_is_granted_nothing" needs [Fenced, Need::PERMITS] proven_by [LimitIsNotCompared]
         => permits::outdated_request_is_granted_nothing;
     "semaphore/probe_reports_waiters_and_writes_nothing" needs [Need::PERMITS, Need::FIFO] proven_by [QueueForgetsModes]

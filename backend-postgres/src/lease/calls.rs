@@ -89,7 +89,9 @@ impl Store {
                 Tried::Granted(token) => return Ok(self.granted(Grant::of(request, token))),
                 Tried::Permits(grant) => return Ok(self.granted(grant)),
                 Tried::Held(seen) => {
-                    self.released.refused(&request.name, self.now());
+                    if !seen.is_outdated {
+                        self.released.refused(&request.name, self.now());
+                    }
                     return Ok(Attempt::Held(seen));
                 }
                 Tried::Late => {

@@ -15,6 +15,8 @@ use crate::lease::record::{Look, get};
 
 /// Rows are created for this many times the permits in demand, so that a crowd of callers needs few rounds.
 const GROWTH: u32 = 4;
+/// An attempt first reads so many permits more than must be free. If that is not enough, it reads all.
+const LOOKAHEAD: u32 = 7;
 
 fn texts(names: &[LeaseName]) -> Vec<String> {
     names.iter().map(|name| name.as_str().to_owned()).collect()
@@ -24,14 +26,38 @@ impl Store {
     /// With the default `not_after` it only decides, and an admitted request is [late](Tried::Late).
     pub(crate) async fn attempt_permits(
         self: &Arc<Self>,
-        call: Call<'_>,
+        mut call: Call<'_>,
         request: &AcquireRequest,
         permits: Permits,
         not_after: &NotAfter<'_>,
     ) -> Result<Tried, BackendError> {
+        let excess = permits.span.saturating_sub(permits.capacity);
+        let few = [permits.count, permits.spared, excess].into_iter().fold(LOOKAHEAD, u32::saturating_add);
+        if request.holds_nothing
+            && few < permits.span
+            && !self.released.is_contended(&request.name, self.now())
+        {
+            match self.attempt_among(call, request, permits, few, not_after).await? {
+                Tried::Held(seen) if !seen.is_outdated => self.released.refused(&request.name, self.now()),
+                tried => return Ok(tried),
+            }
+            call = call.continued();
+        }
+        self.attempt_among(call, request, permits, permits.span, not_after).await
+    }
+
+    /// Reads the first `read` permits, and counts the others as taken.
+    async fn attempt_among(
+        self: &Arc<Self>,
+        call: Call<'_>,
+        request: &AcquireRequest,
+        permits: Permits,
+        read: u32,
+        not_after: &NotAfter<'_>,
+    ) -> Result<Tried, BackendError> {
         let op = call.op();
         let semaphore = Semaphore::of(&request.name).ok_or_else(|| strange(op, Does::Read))?;
-        let names = semaphore.permits(permits.span);
+        let names = semaphore.permits(read);
         let query = || {
             let query = acquire_query(&self.statements.acquire_permits, request, not_after.stamp())
                 .bind(texts(&names));
@@ -42,7 +68,7 @@ impl Store {
             let limit = request.limit_record.as_deref().map(<[u8]>::to_vec);
             let further = if permits.count > 1 { request.further_info().to_json() } else { String::new() };
             let query = query.bind(semaphore.limit().as_str().to_owned()).bind(limit);
-            query.bind(self.channel.clone()).bind(further)
+            query.bind(self.channel.clone()).bind(further).bind(permits.span.min(1 << 24) as i32)
         };
         let rows = self.run(call, Does::Write, Purpose::Calls, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
@@ -60,7 +86,7 @@ impl Store {
         let mut seen = Look::read(op, row)?.contention().unwrap_or_default();
         if get(op, row, "is_admitted")? {
             if let (Tried::Raced, Some(needed)) = (&missed, get::<Option<i32>>(op, row, "rows_needed")?) {
-                let count = ((needed.unsigned_abs() - 1) * GROWTH + 1).min(permits.span);
+                let count = ((needed.unsigned_abs() - 1) * GROWTH + 1).min(read);
                 self.create_rows(call.continued(), &names[..count as usize]).await?;
             }
             return Ok(missed);

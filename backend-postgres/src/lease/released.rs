@@ -39,6 +39,11 @@ impl ReleasedNames {
         self.contended.met(name, now);
     }
 
+    /// Whether this client was refused the name recently.
+    pub(crate) fn is_contended(&self, name: &LeaseName, now: BootTime) -> bool {
+        self.contended.is_met(name, now)
+    }
+
     /// Why the name is probably free. Each hint is returned once.
     pub(crate) fn take(&self, name: &LeaseName, now: BootTime) -> Option<Hint> {
         let hint = self.names.lock().remove(name);

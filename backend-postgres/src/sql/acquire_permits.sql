@@ -8,6 +8,7 @@
 --
 -- $1 the queue's name  $2 to $6 as in `acquire.sql`  $7 the permits' names  $8 count  $9 capacity  $10 usable  $11 spared
 -- $12 the limit's name  $13 its expected value, or NULL  $14 channel  $15 holder info of the further permits
+-- $16 the span. Permits beyond those in $7 count as taken.
 -- Returns one row: the permits and their tokens, or NULL and what was seen, with the permit that expires first.
 WITH ahead AS MATERIALIZED (
     SELECT coalesce(substring(l.info FROM '"leasehold[.]permits":"(\d{1,9})"')::int, 1) AS count,
@@ -40,7 +41,7 @@ WITH ahead AS MATERIALIZED (
                    coalesce(max(count), 0) AS largest_ahead, min(end_ms) AS end_ms
               FROM ahead) AS a,
            LATERAL (SELECT CASE WHEN s.is_retry THEN 0 ELSE a.owed END AS owed,
-                           $8 + CASE WHEN s.is_retry THEN 0 ELSE a.owed + GREATEST(cardinality($7) - $9, 0) END AS need,
+                           $8 + CASE WHEN s.is_retry THEN 0 ELSE a.owed + GREATEST($16 - $9, 0) END AS need,
                            NOT s.is_retry AND $13 IS NOT NULL AND $13 IS DISTINCT FROM ({limit}) AS is_outdated) AS t
 ), locked AS MATERIALIZED (
     SELECT l.name, l.owner, l.expires_at, s.nr

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::{
-    AcquireRequest, Attempt, Contention, Declared, HolderInfo, LeaseBackend, Mode as Hold, Permits,
-    RenewAnswer, Renewal, Semaphore,
+    AcquireRequest, Attempt, Contention, Declared, HolderInfo, LeaseBackend, LeaseClient, Mode as Hold,
+    Permits, RenewAnswer, Renewal, Semaphore,
 };
 use leasehold_postgres::{Mode, Pooler, PostgresBackend};
+use leasehold_testkit::postgres::PostgresOptions;
 
 use crate::support::*;
 
@@ -167,4 +168,33 @@ async fn a_thousand_permits_are_granted_together() {
     let fixture = with_limit().await;
     let all = granted(&fixture.backend, &wants(Permits::new(1000, 1000))).await;
     assert_eq!((all.name, all.further.len()), (semaphore().permit(0), 999));
+}
+
+#[tokio::test]
+async fn a_permit_of_an_idle_semaphore_reads_as_many_buffers_under_any_limit() {
+    const ROUNDS: u64 = 20;
+    const BUFFERS: &str = "SELECT sum(shared_blks_hit + shared_blks_read) FROM pg_stat_statements";
+    let options = PostgresOptions::new().set("shared_preload_libraries", "pg_stat_statements");
+    let fixture =
+        Fixture::with(options.set("autovacuum", "off"), |config| be_patient(config, Mode::Rows)).await;
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
+    // Every permit has been used before.
+    fixture.server.sql(
+        "CREATE EXTENSION pg_stat_statements;
+         INSERT INTO leasehold.leases (name, token, token_at, expires_at, acquired_at)
+         SELECT s || '#permit-' || n, 1, now(), 'epoch', now() FROM unnest('{8,1000}'::text[]) AS s, generate_series(0, 4999) AS n;
+         ANALYZE leasehold.leases",
+    );
+    let buffers = async |limit: u32| {
+        let lock = client.lock(limit.to_string()).limit(limit);
+        lock.run(async |_| ()).await.expect("the limit is stored");
+        fixture.server.sql("SELECT pg_stat_statements_reset()");
+        for _ in 0..ROUNDS {
+            lock.run(async |_| ()).await.expect("free");
+        }
+        fixture.server.sql(BUFFERS).parse::<u64>().expect("a number") / ROUNDS
+    };
+    let (small, large) = (buffers(8).await, buffers(1_000).await);
+    println!("buffers per permit: {small} of 8, {large} of 1,000");
+    assert!(large < small * 3 / 2 && large <= 120, "{small} and {large}");
 }

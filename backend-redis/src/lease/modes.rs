@@ -21,7 +21,7 @@ impl Store {
     pub(super) fn begin_attempt(&self, request: &AcquireRequest, record_bytes: usize) -> Request {
         let keys = self.keys.of(&request.name);
         let begin = |script: &'static Script, key_count: usize| {
-            let mut run = Request::new(script, key_count, 12, 6 * keys.prefix().len() + record_bytes + 64);
+            let mut run = Request::new(script, key_count, 14, 6 * keys.prefix().len() + record_bytes + 64);
             run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor));
             run.arg(self.keys.namespace_in(self.keys.slot_of(&request.name))).arg(keys.key(What::Queue));
             run
@@ -43,6 +43,7 @@ impl Store {
                 run.arg(ticket(&request.owner, request.mode)).arg(self.keys.terms(&semaphore, permits));
                 run.arg(limit.unwrap_or_default());
                 run.arg(if permits.count > 1 { request.further_info().to_json() } else { String::new() });
+                run.arg(if request.holds_nothing { "1" } else { "" });
                 run
             }
             _ => begin(&scripts::ACQUIRE, 4),

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, ErrorKind, HolderInfo, LeaseAdmin as _, LeaseBackend, Mode, Permits, Semaphore,
-    Token,
+    AcquireRequest, Attempt, ErrorKind, HolderInfo, LeaseAdmin as _, LeaseBackend, LeaseClient, Mode,
+    Permits, Semaphore, Token,
 };
+use leasehold_testkit::proxy::{Action, When};
 use leasehold_testkit::redis::Connection;
 
 use crate::queue::{is_notified, now_ms};
@@ -96,4 +97,38 @@ async fn clients_that_take_permits_one_by_one_keep_their_places() {
     granted(backend, &wanted).await;
     // No permit is free, but the queue's lease is.
     assert_eq!(old.receive().expect("a message").items()[2].text().as_deref(), Some("0123abcd"));
+}
+
+#[tokio::test]
+async fn a_permit_of_an_idle_semaphore_costs_few_commands() {
+    const ROUNDS: u64 = 20;
+    let fixture = least_privileged().await;
+    let lock = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog).lock("n").limit(1_000);
+    lock.run(async |_| ()).await.expect("the limit is stored");
+    fixture.server.must(["CONFIG", "RESETSTAT"]);
+    for _ in 0..ROUNDS {
+        lock.run(async |_| ()).await.expect("free");
+    }
+    let stats = fixture.server.must(["INFO", "commandstats"]).text().expect("a text");
+    let calls = stats.lines().filter_map(|line| line.split(['=', ',']).nth(1)?.parse::<u64>().ok());
+    let each = calls.sum::<u64>() / ROUNDS;
+    println!("{each} commands per permit");
+    assert!((2..=30).contains(&each), "{stats}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_whose_reply_was_lost_finds_its_permit_behind_free_ones() {
+    let fixture = Fixture::new().await;
+    let [lock, rivals] = [fixture.backend.clone(), fixture.rival().await]
+        .map(|backend| LeaseClient::new(backend, &fixture.watchdog).lock("n").limit(100));
+    lock.run(async |_| ()).await.expect("the limit is stored");
+    let low = rivals.permits(20).acquire().await.expect("free");
+    let reply = fixture.proxy.once(When::reply_to_request().containing("permit-"), Action::Hold);
+    let losing = async {
+        until("the permit is granted", TTL, async || (reply.hits() == 1).then_some(())).await;
+        low.complete().await.expect("released");
+        fixture.proxy.cut();
+    };
+    let (permit, ()) = tokio::join!(lock.acquire(), losing);
+    assert_eq!(*permit.expect("granted again").name(), semaphore().permit(20));
 }

@@ -177,3 +177,26 @@ pub(crate) async fn lone_permit_costs_two_calls(bench: Bench) -> Result<(), Fail
     let a = bench.node().await?;
     costs_two_calls(&bench, &a, lock(&a, &bench.name()).limit(4)).await
 }
+
+/// Free permits at the start of a large semaphore hide neither a retry's own permit, nor those above a lowered limit.
+pub(crate) async fn high_permits_are_counted(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let pool = semaphore(&bench.name())?;
+    let arriving = |node: &Node, count, limit| {
+        let (mut request, mut permits) = (asking(node, &pool, count, limit), Permits::new(count, limit));
+        permits.span = 40;
+        (request.mode, request.holds_nothing) = (Mode::Permits(permits), true);
+        request
+    };
+    let (low, mut request) = (granted(&b, &arriving(&b, 12, 40)).await?, arriving(&a, 1, 40));
+    let own = granted(&a, &request).await?;
+    granted(&b, &arriving(&b, 11, 40)).await?;
+    for claim in &low {
+        is_released(&b, claim).await?;
+    }
+    request.holds_nothing = false;
+    let again = granted(&a, &request).await?;
+    check!(again[0].name == own[0].name, "expected the same permit twice, got {own:?} and {again:?}");
+    refused(&b, &arriving(&b, 1, 12)).await?;
+    granted(&b, &arriving(&b, 1, 13)).await.map(drop)
+}

@@ -72,6 +72,9 @@ pub struct AcquireRequest {
     /// With [`Mode::Permits`], the [stored limit](crate::Semaphore::limit) that the request follows from. If the store has
     /// another value or none, it grants nothing and answers that the request [is outdated](Contention::is_outdated).
     pub limit_record: Option<Arc<[u8]>>,
+    /// The caller knows that no earlier request of this owner was granted. A store then need not search a semaphore for the
+    /// owner's permits, and may stop reading once enough are free. Clear it before repeating a request whose outcome is unknown.
+    pub holds_nothing: bool,
     /// The boot clock just before the call. Value stores return it as the grant's anchor (I3).
     pub sent_at: BootTime,
 }
@@ -92,6 +95,7 @@ impl AcquireRequest {
             token_time_us: 0,
             is_joint: false,
             limit_record: None,
+            holds_nothing: false,
             sent_at,
         }
     }

@@ -1,10 +1,11 @@
 -- Grants permits of a semaphore, all or none, as `Facets::grants_permits` describes. Not for a cluster.
 -- KEYS: lease and floor of the semaphore's queue, namespace, queue, the fenced values with the limit.
 -- ARGV: ticket, terms, `=` and the limit that they follow from (or empty), the holder information of the further permits,
--- then as for every attempt.
+-- 1 if the owner is known to hold nothing, then as for every attempt.
 -- A grant also has the index and token of each permit. A refusal also has the time for which it lasts in ms, and the most that
 -- an earlier waiter needs; it has nothing if the limit has changed.
-local ticket, terms, limit, further, ARGV = ARGV[1], ARGV[2], ARGV[3], ARGV[4], {unpack(ARGV, 5)}
+local ticket, terms, limit, further, holds_nothing = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5] == '1'
+local ARGV = {unpack(ARGV, 6)}
 --include grant.lua
 --include queue.lua
 --include permits.lua
@@ -12,7 +13,10 @@ local ticket, terms, limit, further, ARGV = ARGV[1], ARGV[2], ARGV[3], ARGV[4], 
 now_ms(clock)
 local queue = read_queue(KEYS[4])
 local at = position(queue, ticket)
-local room, free, chosen = survey(string.sub(ARGV[1], 1, 34))
+local owed, largest, least_left = waiters(KEYS[4], queue, at)
+owed = owed + spared
+-- A waiter needs the exact room, to know whether to wake the next.
+local room, free, chosen = survey(string.sub(ARGV[1], 1, 34), holds_nothing and not at and owed + count)
 if #chosen ~= count then
   if limit ~= '' then
     local stored = redis.call('HGET', KEYS[5], 'limit')
@@ -20,8 +24,6 @@ if #chosen ~= count then
       return {'held'}
     end
   end
-  local owed, largest, least_left = waiters(KEYS[4], queue, at)
-  owed = owed + spared
   if owed + count > room then
     local _, _, _, first, first_left = survey()
     local record = first and redis.call('GET', permit(first, 'l')) or ''

@@ -8,8 +8,8 @@ local function permit(index, what)
 end
 
 -- How many permits could be granted, the free ones, and those of `owner`. Without an owner, also the taken one that expires
--- first, with its time left.
-local function survey(owner)
+-- first, with its time left. After eight permits, it stops once `enough` could be granted even if all unread ones were taken.
+local function survey(owner, enough)
   local free, own, taken, first, first_left = {}, {}, 0, nil, math.huge
   for index = 0, span - 1 do
     local found = redis.call(owner and 'GET' or 'PTTL', permit(index, 'l'))
@@ -22,6 +22,9 @@ local function survey(owner)
       end
     elseif index < usable then
       free[#free + 1] = index
+    end
+    if enough and index >= 7 and #own == 0 and #free >= enough and capacity - taken - (span - 1 - index) >= enough then
+      return enough, free, own
     end
   end
   return math.min(#free, capacity - taken), free, own, first, first_left

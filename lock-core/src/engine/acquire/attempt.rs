@@ -121,6 +121,7 @@ impl<'a> Pursuit<'a> {
         request.holder_info = self.settings.holder.clone();
         request.is_joint = self.settings.is_joint;
         request.token_floor = floor;
+        request.holds_nothing = !self.unclear && self.late_until.is_none();
         if let Some(route) = self.route {
             route.prepare(&mut request, self.spared);
         }
