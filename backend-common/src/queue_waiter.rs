@@ -25,9 +25,9 @@ pub struct Place {
     pub subscription: Option<Subscription>,
 }
 
-/// The queue entry of a writer that polls. Overlapping readers make way only for an entry.
+/// The queue entry of a waiter that polls. Overlapping holders make way only for an entry.
 ///
-/// Nothing notifies the writer, so it delays those behind it. The entry is therefore extended only while readers hold the name.
+/// Nothing notifies the waiter, so it delays those behind it. The entry is therefore extended only while it is needed.
 #[derive(Debug, Default)]
 pub struct Reservation {
     entry: Option<QueueEntry>,
@@ -41,7 +41,16 @@ impl Reservation {
         now < self.expires_at
     }
 
-    /// Writes or extends the entry, if readers have refused an exclusive request.
+    /// Whether overlapping holders could refuse `request` for ever: it is a writer behind readers, or needs several permits.
+    pub fn is_needed(seen: &Contention, request: &AcquireRequest) -> bool {
+        // Native readers also join an emulated group, and ignore its gate.
+        let has_readers = seen.holder.as_ref().is_some_and(|holder| {
+            holder.is_shared || holder.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY)
+        });
+        (has_readers && request.mode == Mode::Exclusive) || request.mode.permits_needed() > 1
+    }
+
+    /// Writes or extends the entry, if it [is needed](Reservation::is_needed).
     ///
     /// # Cancel safety
     /// If the future is dropped, the entry is removed in the background.
@@ -53,21 +62,28 @@ impl Reservation {
         queue: Arc<dyn WaitQueue>,
         context: &BackendContext,
     ) {
-        // Native readers also join an emulated group, and ignore its gate.
-        let has_readers = seen.holder.as_ref().is_some_and(|holder| {
-            holder.is_shared || holder.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY)
-        });
-        if !has_readers || request.mode != Mode::Exclusive || context.now() < self.refresh_at {
-            return;
+        if Self::is_needed(seen, request) && context.now() >= self.refresh_at {
+            self.refresh_at = context.now() + RESERVE_EVERY;
+            self.write(QueueEntry::TTL_MAX, request, entries, queue, context).await;
         }
+    }
+
+    /// Writes or extends the entry for `ttl`. It is as safe to cancel as [`Reservation::keep`].
+    pub async fn write(
+        &mut self,
+        ttl: Duration,
+        request: &AcquireRequest,
+        entries: &Arc<QueueEntries>,
+        queue: Arc<dyn WaitQueue>,
+        context: &BackendContext,
+    ) {
         // Forgotten first, so that dropping the last entry does not give up its position.
         entries.take(&request.owner);
         self.entry = None;
-        self.refresh_at = context.now() + RESERVE_EVERY;
         let mut lasting = request.clone();
-        lasting.store_ttl = QueueEntry::TTL_MAX;
+        lasting.store_ttl = ttl;
         self.entry = Some(entries.join(queue, &lasting, context).await);
-        self.expires_at = context.now() + QueueEntry::TTL_MAX;
+        self.expires_at = context.now() + ttl;
     }
 }
 

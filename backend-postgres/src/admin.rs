@@ -57,7 +57,10 @@ impl LeaseAdmin for PostgresBackend {
             let rows = store.call(OP, Does::Read, query).await?;
             for row in &rows {
                 match Look::listed(OP, row) {
-                    Ok(inspection) => found.push(inspection),
+                    Ok(mut inspection) => {
+                        inspection.waiting = store.known_waiters(inspection.waiting);
+                        found.push(inspection);
+                    }
                     Err(e) => unnamed = Some(e),
                 }
             }

@@ -19,6 +19,8 @@ use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 #[derive(Clone, Debug)]
 pub struct PostgresBackend {
     pub(crate) store: Arc<Store>,
+    /// Follows from the tables as they were when it connected.
+    profile: &'static Profile,
 }
 
 impl PostgresBackend {
@@ -62,7 +64,6 @@ impl PostgresBackend {
     pub const POOLED: Profile = {
         let mut profile = Self::PROFILE
             .with_ttl_range(Duration::from_millis(500), Self::PROFILE.ttl_max, Self::PROFILE.ttl_granularity)
-            .with_shared(Declared::No)
             .with_wait(WaitMode::Poll)
             .with_order(Order::Unordered);
         profile.name = "postgres-pooler";
@@ -87,10 +88,13 @@ impl PostgresBackend {
         let (mode, pooler) = (config.mode, config.pooler);
         match Store::connect(config, context).await {
             Err(error) if error.message() == crate::schema::ABSENT => {
-                let profile = Self::profile_of(mode, pooler, pooler == Pooler::None).clone();
+                let profile = Self::profile_of(mode, pooler, true).clone();
                 Err(Absence { profile, has_audit_log: true }.into())
             }
-            store => Ok(PostgresBackend { store: store? }),
+            store => store.map(|store| {
+                let profile = Self::profile_of(mode, store.config.pooler, store.statements.has_queue());
+                PostgresBackend { store, profile }
+            }),
         }
     }
 
@@ -98,12 +102,16 @@ impl PostgresBackend {
         const ROWS: Profile = PostgresBackend::PROFILE.with_order(Order::Unordered).with_shared(Declared::No);
         const LOCKS: Profile = PostgresBackend::ADVISORY.with_order(Order::Unordered);
         match (mode, pooler, has_queue) {
-            (Mode::Rows, _, true) => &Self::PROFILE,
+            (Mode::Rows, Pooler::None, true) => &Self::PROFILE,
             (Mode::Rows, Pooler::None, false) => &ROWS,
+            (Mode::Rows, Pooler::Session, true) => {
+                const { &ROWS.with_wait(WaitMode::Poll).with_shared(Declared::Yes) }
+            }
             (Mode::Rows, Pooler::Session, false) => const { &ROWS.with_wait(WaitMode::Poll) },
-            (Mode::Rows, Pooler::Transaction, false) => &Self::POOLED,
+            (Mode::Rows, Pooler::Transaction, true) => &Self::POOLED,
+            (Mode::Rows, Pooler::Transaction, false) => const { &Self::POOLED.with_shared(Declared::No) },
+            (Mode::Advisory, Pooler::Session, _) => const { &LOCKS.with_wait(WaitMode::Poll) },
             (Mode::Advisory, _, true) => &Self::ADVISORY,
-            (Mode::Advisory, Pooler::Session, false) => const { &LOCKS.with_wait(WaitMode::Poll) },
             (Mode::Advisory, _, false) => &LOCKS,
         }
     }
@@ -147,7 +155,7 @@ impl PostgresBackend {
 #[async_trait]
 impl LeaseBackend for PostgresBackend {
     fn profile(&self) -> &Profile {
-        Self::profile_of(self.store.config.mode, self.store.config.pooler, self.store.statements.has_queue())
+        self.profile
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {

@@ -97,8 +97,8 @@ pub(crate) struct Store {
     pub(crate) listener_calls: ListenerCalls,
     /// The server has refused a [heartbeat](crate::wait::heartbeats), for example for lack of permissions.
     pub(crate) lacks_heartbeats: AtomicBool,
-    /// The tables had no column `queue` when this client looked.
-    pub(crate) lacks_queue: AtomicBool,
+    /// When this client last looked for the column `queue`.
+    pub(crate) queue_sought_at: Mutex<BootTime>,
     pub(crate) upkeep: Upkeep,
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
@@ -129,7 +129,7 @@ impl Store {
             bells: Bells::new(),
             listener_calls: ListenerCalls::default(),
             lacks_heartbeats: AtomicBool::new(false),
-            lacks_queue: AtomicBool::new(false),
+            queue_sought_at: Mutex::new(conn.now()),
             upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
             // Overdue calls always leave one for the next try.

@@ -31,6 +31,12 @@ const FRAGMENTS: &[(&str, &str)] = &[
         "{other_entries l}",
         "nullif(ARRAY(SELECT e FROM unnest(l.queue) AS e WHERE right(e, 8) <> {ticket} AND {is_live e}), '{}')",
     ),
+    // The owner has an entry, or fewer than `$5` polling waiters have one. Readers count apart; `$4` is the owner's mode.
+    (
+        "{admits_poller l}",
+        "(SELECT count(*) < $5 OR bool_or(right(e, 8) = {ticket}) FROM unnest(l.queue) AS e \
+         WHERE substr(e, 11, 3) = '000' AND (substr(e, 14, 1) = 'r') = ($4 = 'r') AND {is_live e})",
+    ),
     // `$4` is the request's token floor.
     (
         "{admits_reader l}",
@@ -86,6 +92,7 @@ const VARIANTS: &[(&str, &[&str])] = &[
     ("-- forced", &["force_readers"]),
     ("-- unforced", &["release_reader"]),
     ("-- permit", &["release_permit"]),
+    ("-- polling", &["join_polling"]),
     ("-- reader", &["join_reader"]),
 ];
 

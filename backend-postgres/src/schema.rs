@@ -10,6 +10,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use leasehold_backend_common::call::Call;
 use leasehold_core::{BackendError, ErrorKind};
@@ -20,7 +21,7 @@ use crate::core::Store;
 use crate::error::{Does, ERRORS, FOREIGN, bad_floor, strange};
 use crate::lease::record::get;
 use crate::statements::in_schema;
-use crate::{Namespace, Pooler, SchemaMode};
+use crate::{Namespace, SchemaMode};
 
 /// The version that this code writes and reads. The statements of the fence name it too.
 const CURRENT: i64 = 1;
@@ -28,6 +29,9 @@ const CURRENT: i64 = 1;
 const TABLES: [&str; 5] = ["meta", "leases", "locks", "fence", "fence_values"];
 /// The lock under which tables are made; any number that nobody else uses.
 const LOCK: i64 = 0x6c65_6173_6568_6f6c;
+
+/// On tables without a queue, attempts look for one at most this often.
+const SEEK_QUEUE_EVERY: Duration = Duration::from_secs(5);
 
 /// The message of a connect that leaves the tables to a client that writes.
 pub(crate) const ABSENT: &str = "there are no tables of leasehold yet";
@@ -64,10 +68,23 @@ pub fn rights_sql(namespace: &Namespace, role: &str) -> String {
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and must not be made, or newer than this code;
 /// [`ErrorKind::PermissionDenied`] when a right is missing, which the message names.
 pub(crate) async fn ensure(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<(), BackendError> {
-    let found = usable(call, store, purpose).await?;
-    store.lacks_queue.store(!found.has_queue, Ordering::Relaxed);
-    // Behind a pooler no notification arrives, and a waiter that polls would delay all behind it.
-    if found.has_queue && store.config.pooler == Pooler::None {
+    if usable(call, store, purpose).await?.has_queue {
+        store.statements.use_queue(&store.config.namespace, store.config.mode);
+    }
+    Ok(())
+}
+
+/// Starts to use a queue that was added after this client connected. Otherwise it would pass the waiters of younger clients.
+pub(crate) async fn adopt_queue(call: Call<'_>, store: &Arc<Store>) -> Result<(), BackendError> {
+    {
+        let (now, mut sought_at) = (store.now(), store.queue_sought_at.lock());
+        if now < *sought_at + SEEK_QUEUE_EVERY {
+            return Ok(());
+        }
+        *sought_at = now;
+    }
+    let query = || store.statements.found_queue.query();
+    if !store.run(call, Does::Read, store.idle_purpose(), query).await?.is_empty() {
         store.statements.use_queue(&store.config.namespace, store.config.mode);
     }
     Ok(())

@@ -136,7 +136,7 @@ macro_rules! statements {
                 let text = |name, text: &str| {
                     #[cfg(leasehold_mutants)]
                     let text = &crate::lease::planted::instead_of(name, text);
-                    let text = expand(name, text, has_queue || QUEUED.contains(&name));
+                    let text = expand(name, text, has_queue);
                     match mode {
                         Mode::Advisory if SHARED.contains(&name) => text.replace("leasehold.leases", "leasehold.locks"),
                         _ => text,
@@ -150,16 +150,14 @@ macro_rules! statements {
     };
 }
 
-/// Statements that always use the queue. Behind a pooler the others ignore it, but a writer needs an entry to stop native readers.
-const QUEUED: [&str; 2] = ["join_pooled", "leave"];
-
 /// Statements on rows of either table: they have the same columns.
-const SHARED: [&str; 13] = [
+const SHARED: [&str; 14] = [
     "arm",
     "count_names",
     "look",
     "list",
     "join",
+    "join_polling",
     "leave",
     "force_release",
     "settle",
@@ -193,13 +191,14 @@ statements! {
     force_release = "sql/force_release.sql",
     found = "sql/found.sql",
     found_meta = "sql/found_meta.sql",
+    found_queue = "sql/found_queue.sql",
     heartbeat = "sql/heartbeat.sql",
     highest = "sql/highest.sql",
     history_append = "sql/history_append.sql",
     history_found = "sql/history_found.sql",
     history_records = "sql/history_records.sql",
     join = "sql/join.sql",
-    join_pooled = "sql/join.sql",
+    join_polling = "sql/join.sql",
     join_reader = "sql/join.sql",
     leave = "sql/leave.sql",
     list = "sql/list.sql",

@@ -18,7 +18,7 @@ use crate::lease::record::{Look, get, has_outlasted, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
-use crate::{Mode, Pooler};
+use crate::{Mode, Pooler, schema};
 
 /// Longest `keep_for`: what is longer is for ever.
 const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
@@ -83,6 +83,9 @@ impl Store {
         let limit = self.config.op_timeout.min(request.store_ttl);
         let (mut call, latest) = (self.lease_call(OP, request.store_ttl), self.now() + request.store_ttl);
         self.overdue.forget(&request.name, request.owner);
+        if !self.statements.has_queue() {
+            Box::pin(schema::adopt_queue(call, self)).await?;
+        }
         let (mut late, mut raced) = (0, 0);
         loop {
             match self.attempt_once(call, request, latest).await? {
@@ -121,10 +124,7 @@ impl Store {
     }
 
     fn granted(self: &Arc<Self>, grant: Grant) -> Attempt {
-        // Behind a pooler a grant leaves the owner's entry, which its waiter then removes.
-        if self.config.pooler == Pooler::None {
-            self.entries.take(&grant.owner);
-        }
+        self.entries.take(&grant.owner);
         self.holds_for(grant.ttl);
         self.warm_up();
         after_grant(self);
@@ -306,7 +306,13 @@ impl Store {
             Some(rows) => rows?,
             None => self.run(call, Does::Read, Purpose::Calls, query).await?,
         };
-        Ok(rows.iter().map(|row| Look::read(op, row)).collect())
+        let counted = |look: Look| Look { waiting: self.known_waiters(look.waiting), ..look };
+        Ok(rows.iter().map(|row| Look::read(op, row).map(counted)).collect())
+    }
+
+    /// Behind a pooler a wait begins outside the queue, so an empty one does not show that nobody waits.
+    pub(crate) fn known_waiters(&self, entries: Option<u64>) -> Option<u64> {
+        entries.filter(|entries| *entries > 0 || self.config.pooler == Pooler::None)
     }
 
     /// As [`Store::look`], but one corrupt row fails the call.

@@ -40,7 +40,7 @@ pub(crate) struct Look {
     /// The name's row, if it has one.
     pub(crate) row: Option<RowRecord>,
     /// The live entries of its queue, where the statement counts them.
-    waiting: Option<u64>,
+    pub(crate) waiting: Option<u64>,
     /// Whether a release notifies, where the statement reads that.
     pub(crate) is_waited: bool,
 }

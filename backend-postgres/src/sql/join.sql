@@ -4,6 +4,9 @@
 -- $1 name  $2 owner  $3 ttl of the entry, ms  $4 its mode
 -- `token_at` keeps the row of a semaphore's queue, which is free, from being collected.
 -- Returns how long the holder or an earlier waiter blocks the name, in ms. No row, or zero: it is this waiter's turn.
+--
+-- `join_polling` locks nothing and returns no row if $5 other polling waiters have an entry. Theirs expire on a whole second,
+-- which marks them in a way that earlier releases can parse.
 UPDATE leasehold.leases AS l
    SET
        queue = (SELECT CASE WHEN w.entry = ANY (q.live) OR cardinality(q.live) >= 1024 -- queue
@@ -13,8 +16,14 @@ UPDATE leasehold.leases AS l
                                       WHERE right(e, 8) = {ticket} -- queue
                                          OR e BETWEEN w.now::text AND (w.now + {entry_ms_max})::text) AS live) AS q), -- queue
        waited = true, token_at = clock_timestamp()
-  FROM (SELECT n.now, (n.now + $3)::text || $4 || {ticket} AS entry FROM (SELECT {now_ms} AS now FROM {gate}) AS n) AS w
+  FROM (SELECT n.now, (n.now + $3
+                       + 999 - (n.now + $3 + 999) % 1000 -- polling
+                      )::text || $4 || {ticket} AS entry
+          FROM (SELECT {now_ms} AS now FROM {gate}
+                 WHERE (SELECT {admits_poller s} FROM leasehold.leases AS s WHERE s.name = $1) -- polling
+               ) AS n) AS w
  WHERE l.name = $1 AND l.format = 1 AND l.owner IS DISTINCT FROM $2
+   AND {admits_poller l} -- polling
 RETURNING CASE
                WHEN l.expires_at <= clock_timestamp() OR {is_group l} -- reader
                THEN coalesce(left({writer_ahead l}, 13)::bigint - w.now + 1, 0) -- reader

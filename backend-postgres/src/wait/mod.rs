@@ -6,6 +6,7 @@ pub(crate) mod calls;
 pub(crate) mod heartbeats;
 pub(crate) mod listener;
 pub(crate) mod polls;
+mod pooled;
 pub(crate) mod queue;
 pub(crate) mod ringing;
 pub(crate) mod room;

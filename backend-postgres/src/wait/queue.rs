@@ -11,13 +11,13 @@ use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use tokio::sync::oneshot;
 
+use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::Does;
 use crate::lease::record::get;
 use crate::statements::{PgQuery, Statement};
 use crate::wait::heartbeats::Heartbeat;
-use crate::{Mode, Pooler};
 
 /// From this many entries on, waiters use [heartbeats](crate::wait::heartbeats).
 const LONG: i32 = 5;
@@ -98,11 +98,7 @@ impl Queue {
     /// Writes the entry. None if the name has no row, or the owner holds it.
     async fn write(&self, claim: &Claim, ttl: Duration) -> Result<Option<PgRow>, BackendError> {
         let (store, statements) = (&self.store, &self.store.statements);
-        let join = match claim.mode {
-            _ if store.config.pooler != Pooler::None => &statements.join_pooled,
-            Hold::Shared => &statements.join_reader,
-            _ => &statements.join,
-        };
+        let join = if claim.mode == Hold::Shared { &statements.join_reader } else { &statements.join };
         let join = || query(join, claim).bind(ttl.as_millis() as i64).bind(mode_note(claim.mode));
         let row = store.call(OP, Does::Write, join).await?.pop();
         if row.is_some() || !matches!(claim.mode, Hold::Permits(_)) {
@@ -137,11 +133,11 @@ impl WaitQueue for Queue {
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
         let store = &self.store;
-        if !store.statements.has_queue() && store.config.pooler == Pooler::None {
+        if !store.statements.has_queue() {
             return Ok(());
         }
         // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
-        let purpose = if store.is_lean() { Purpose::Calls } else { Purpose::Renewals };
+        let purpose = if store.is_lean() { store.idle_purpose() } else { Purpose::Renewals };
         let query = || query(&store.statements.leave, claim).bind(store.channel.clone());
         store.run(store.new_call(OP), Does::Write, purpose, query).await.map(drop)
     }

@@ -22,14 +22,15 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::Mode;
 use crate::core::Store;
 use crate::error::Does;
 use crate::lease::record::get;
 use crate::lease::released::Hint;
 use crate::wait::bells::Bell;
+use crate::wait::pooled;
 use crate::wait::queue::{Queue, query};
 use crate::wait::waiter::{self, Waiting};
+use crate::{Mode, Pooler};
 
 /// Each slice costs three statements, so a longer wait is cheaper with notifications.
 const BLOCKING_MAX: Duration = Duration::from_secs(2);
@@ -41,6 +42,9 @@ pub(crate) async fn start(
     store: &Arc<Store>,
     request: &AcquireRequest,
 ) -> Result<Box<dyn Waiter>, BackendError> {
+    if store.config.pooler != Pooler::None {
+        return pooled::start(store, request).await;
+    }
     let is_writer = request.mode == leasehold_core::Mode::Exclusive;
     if !is_writer || store.config.mode != Mode::Rows || !store.statements.has_queue() {
         return waiter::start(store, request).await;

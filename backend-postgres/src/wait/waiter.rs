@@ -3,12 +3,11 @@
 //! **With a listener** the waiter has an entry in the queue of the name's row, and a release notifies the first entry.
 //! On tables without that column it only marks the row, and a release wakes all waiters.
 //!
-//! **Without one**, when the server is nearly full or behind a pooler: the waiter polls with backoff outside the queue, and
+//! **Without one**, when the server is nearly full: the waiter polls with backoff outside the queue, and
 //! keeps no connection in between ([`crate::wait::room`]). It gets a listener when there is room again. A writer has an entry all
-//! the same while readers refuse it.
+//! the same while readers refuse it, and so has a waiter for several permits.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use leasehold_backend_common::queue_waiter::{self, Place, Policy, Reservation};
 use leasehold_core::{AcquireRequest, BackendError, BootTime, Contention, Mode, Waiter, async_trait};
@@ -77,10 +76,7 @@ impl Policy for Waiting {
     }
 
     async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation) {
-        // Native readers show that the column has been added since.
-        let has_queue = !self.store.lacks_queue.load(Ordering::Relaxed)
-            || seen.holder.as_ref().is_some_and(|holder| holder.is_shared);
-        if has_queue {
+        if self.store.statements.has_queue() {
             let queue = Arc::new(Queue::new(&self.store));
             reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
         }

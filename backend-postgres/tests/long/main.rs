@@ -11,6 +11,7 @@ mod full_disk;
 mod heartbeats;
 mod links;
 mod native;
+mod pooled_modes;
 mod pooler;
 mod sessions;
 mod setup_standby;

@@ -2,7 +2,7 @@
 //!
 //! A backend that only waits keeps one connection. On a server that is nearly full it keeps none, and polls outside the
 //! queue: a release could not notify it, and all waiters behind it would be delayed. A writer has an entry all the same while
-//! readers refuse it.
+//! readers refuse it, and so has a waiter for several permits.
 
 use std::sync::Arc;
 use std::time::Duration;

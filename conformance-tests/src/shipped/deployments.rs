@@ -79,7 +79,7 @@ const DEPLOYMENTS: &[Deployment] = &[
     deployment("redis-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[Need::READER_LIST]),
     deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
     deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
-    deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert], &[LINK, NO_REPLY]),
+    deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
     deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe], &[LINK]),
     deployment("record-exact", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST]),
     deployment("record-coarse", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST]),
