@@ -11,13 +11,13 @@ use sqlx::Row as _;
 use sqlx::postgres::PgRow;
 use tokio::sync::oneshot;
 
+use crate::Mode;
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::Does;
 use crate::lease::record::get;
 use crate::statements::{PgQuery, Statement};
 use crate::wait::heartbeats::Heartbeat;
-use crate::{Mode, Pooler};
 
 /// From this many entries on, waiters use [heartbeats](crate::wait::heartbeats).
 const LONG: i32 = 5;
@@ -98,19 +98,16 @@ impl Queue {
     /// Writes the entry. None if the name has no row, or the owner holds it.
     async fn write(&self, claim: &Claim, ttl: Duration) -> Result<Option<PgRow>, BackendError> {
         let (store, statements) = (&self.store, &self.store.statements);
-        let join = match claim.mode {
-            _ if store.config.pooler != Pooler::None => &statements.join_pooled,
-            Hold::Shared => &statements.join_reader,
-            _ => &statements.join,
-        };
+        let join = if claim.mode == Hold::Shared { &statements.join_reader } else { &statements.join };
         let join = || query(join, claim).bind(ttl.as_millis() as i64).bind(mode_note(claim.mode));
         let row = store.call(OP, Does::Write, join).await?.pop();
         if row.is_some() || !matches!(claim.mode, Hold::Permits(_)) {
             return Ok(row);
         }
         // Nobody needs to hold a semaphore's queue, so its first waiter creates the row.
-        store.create_rows(OP, std::slice::from_ref(&claim.name), store.give_up()).await?;
-        Ok(store.call(OP, Does::Write, join).await?.pop())
+        let call = store.new_call(OP).continued();
+        store.create_rows(call, std::slice::from_ref(&claim.name)).await?;
+        Ok(store.run(call, Does::Write, Purpose::Calls, join).await?.pop())
     }
 }
 
@@ -128,7 +125,7 @@ impl WaitQueue for Queue {
             && row.try_get("waiting").is_ok_and(|waiting: i32| waiting >= LONG);
         self.is_long.store(is_long, Ordering::Relaxed);
         if let Hold::Permits(permits) = claim.mode {
-            return store.permits_blocked_for(OP, claim, permits).await;
+            return store.permits_blocked_for(store.new_call(OP).continued(), claim, permits).await;
         }
         let blocked_ms: i64 = get(OP, &row, "blocked_ms")?;
         Ok(Duration::from_millis(u64::try_from(blocked_ms).unwrap_or(0)))
@@ -136,12 +133,12 @@ impl WaitQueue for Queue {
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
         let store = &self.store;
-        if !store.statements.has_queue() && store.config.pooler == Pooler::None {
+        if !store.statements.has_queue() {
             return Ok(());
         }
         // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
-        let purpose = if store.is_lean() { Purpose::Calls } else { Purpose::Renewals };
+        let purpose = if store.is_lean() { store.idle_purpose() } else { Purpose::Renewals };
         let query = || query(&store.statements.leave, claim).bind(store.channel.clone());
-        store.run(OP, Does::Write, purpose, store.give_up(), query).await.map(drop)
+        store.run(store.new_call(OP), Does::Write, purpose, query).await.map(drop)
     }
 }

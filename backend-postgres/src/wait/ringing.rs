@@ -22,14 +22,15 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::Mode;
 use crate::core::Store;
 use crate::error::Does;
 use crate::lease::record::get;
 use crate::lease::released::Hint;
 use crate::wait::bells::Bell;
+use crate::wait::pooled;
 use crate::wait::queue::{Queue, query};
 use crate::wait::waiter::{self, Waiting};
+use crate::{Mode, Pooler};
 
 /// Each slice costs three statements, so a longer wait is cheaper with notifications.
 const BLOCKING_MAX: Duration = Duration::from_secs(2);
@@ -41,6 +42,9 @@ pub(crate) async fn start(
     store: &Arc<Store>,
     request: &AcquireRequest,
 ) -> Result<Box<dyn Waiter>, BackendError> {
+    if store.config.pooler != Pooler::None {
+        return pooled::start(store, request).await;
+    }
     let is_writer = request.mode == leasehold_core::Mode::Exclusive;
     if !is_writer || store.config.mode != Mode::Rows || !store.statements.has_queue() {
         return waiter::start(store, request).await;
@@ -87,7 +91,7 @@ impl BellQueue {
         let is_blocking = !self.must_listen() && store.now() < self.until;
         let join = query(&store.statements.join_bell, claim).bind(ttl.as_millis() as i64);
         let join = join.bind(if is_blocking { BLOCKING_MARK } else { "" });
-        let row = store.run_on(&mut bell, OP, Does::Write, store.give_up(), join).await?.pop();
+        let row = store.run_on(&mut bell, store.new_call(OP), Does::Write, join).await?.pop();
         store.bells.keep_past(bell, self.until.max(store.now()));
         let Some(row) = row else { return Ok((Duration::ZERO, Next::Listen)) };
         let blocked_ms = u64::try_from(get::<i64>(OP, &row, "blocked_ms")?).unwrap_or(0);

@@ -15,6 +15,7 @@ use super::reader_list::{is_released, is_renewed};
 use super::readers::{costs_two_calls, woken_within};
 use super::semaphore::semaphore;
 use crate::case::{check, take};
+use crate::shipped::Deployment;
 use crate::{Bench, Failed, Node};
 
 /// A fresh owner's request for `count` permits of `limit`, which compares no stored limit.
@@ -66,6 +67,15 @@ pub(crate) async fn retried_request_gets_the_same_permits(bench: Bench) -> Resul
     check!(
         first.holder.as_ref().is_some_and(|it| it.info.label() == "a caller"),
         "expected the first permit to show its holder's label, got {first:?}"
+    );
+
+    let further =
+        b.store_inspect(&claims[1].name).await?.holder().map(|it| it.info.clone()).unwrap_or_default();
+    let linked = HolderInfo::new("a caller", [("leasehold.with", request.owner.fingerprint())])?;
+    // A third party's store may predate this rule.
+    check!(
+        further == linked || Deployment::of(bench.store()).is_none(),
+        "expected the second permit to show {linked:?}, got {further:?}"
     );
 
     let bare = Claim::new(claims[1].name.clone(), request.owner, None);
@@ -166,4 +176,27 @@ pub(crate) async fn release_wakes_every_waiter_that_fits(bench: Bench) -> Result
 pub(crate) async fn lone_permit_costs_two_calls(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     costs_two_calls(&bench, &a, lock(&a, &bench.name()).limit(4)).await
+}
+
+/// Free permits at the start of a large semaphore hide neither a retry's own permit, nor those above a lowered limit.
+pub(crate) async fn high_permits_are_counted(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let pool = semaphore(&bench.name())?;
+    let arriving = |node: &Node, count, limit| {
+        let (mut request, mut permits) = (asking(node, &pool, count, limit), Permits::new(count, limit));
+        permits.span = 40;
+        (request.mode, request.holds_nothing) = (Mode::Permits(permits), true);
+        request
+    };
+    let (low, mut request) = (granted(&b, &arriving(&b, 12, 40)).await?, arriving(&a, 1, 40));
+    let own = granted(&a, &request).await?;
+    granted(&b, &arriving(&b, 11, 40)).await?;
+    for claim in &low {
+        is_released(&b, claim).await?;
+    }
+    request.holds_nothing = false;
+    let again = granted(&a, &request).await?;
+    check!(again[0].name == own[0].name, "expected the same permit twice, got {own:?} and {again:?}");
+    refused(&b, &arriving(&b, 1, 12)).await?;
+    granted(&b, &arriving(&b, 1, 13)).await.map(drop)
 }

@@ -72,6 +72,9 @@ pub struct AcquireRequest {
     /// With [`Mode::Permits`], the [stored limit](crate::Semaphore::limit) that the request follows from. If the store has
     /// another value or none, it grants nothing and answers that the request [is outdated](Contention::is_outdated).
     pub limit_record: Option<Arc<[u8]>>,
+    /// The caller knows that no earlier request of this owner was granted. A store then need not search a semaphore for the
+    /// owner's permits, and may stop reading once enough are free. Clear it before repeating a request whose outcome is unknown.
+    pub holds_nothing: bool,
     /// The boot clock just before the call. Value stores return it as the grant's anchor (I3).
     pub sent_at: BootTime,
 }
@@ -92,6 +95,7 @@ impl AcquireRequest {
             token_time_us: 0,
             is_joint: false,
             limit_record: None,
+            holds_nothing: false,
             sent_at,
         }
     }
@@ -103,6 +107,14 @@ impl AcquireRequest {
     pub fn token_time(&self, clock_us: u64) -> u64 {
         let is_near = self.token_time_us <= clock_us.saturating_add(Self::TOKEN_TIME_AHEAD_US);
         if is_near { clock_us.max(self.token_time_us) } else { clock_us }
+    }
+
+    /// The holder information of each permit after the first: the start of the label, and the owner's fingerprint as
+    /// `leasehold.with`. The first permit has the metadata, which may leave no room for that.
+    pub fn further_info(&self) -> HolderInfo {
+        const LABEL_CHARS_MAX: usize = 256;
+        let label: String = self.holder_info.label().chars().take(LABEL_CHARS_MAX).collect();
+        HolderInfo::new(label, [(HolderInfo::BUNDLE_KEY, self.owner.fingerprint())]).unwrap_or_default()
     }
 
     /// The claim that releases this attempt, whether or not it was granted.
