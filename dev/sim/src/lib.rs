@@ -35,4 +35,4 @@ mod waiting;
 pub use counts::Counts;
 pub use records::StoreDefect;
 pub use search::{Outcome, Scenario, search};
-pub use waiting::{Modes, Wrap, simulate_behind, simulate_on_records};
+pub use waiting::{Load, Modes, Wrap, simulate_behind, simulate_on_records};

@@ -26,6 +26,7 @@ struct Inner {
     time: TrueTime,
     queue: BTreeMap<(u64, u64), Happening>,
     sequence: u64,
+    requests: u64,
     rng: fastrand::Rng,
     weather: Weather,
     /// Until when the link of each process is cut.
@@ -58,6 +59,7 @@ impl Net {
             time,
             queue: BTreeMap::new(),
             sequence: 0,
+            requests: 0,
             rng,
             weather,
             cut: vec![0; processes],
@@ -72,6 +74,11 @@ impl Net {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// How many requests all processes have sent.
+    pub(crate) fn requests(&self) -> u64 {
+        self.lock().requests
     }
 
     /// When something happens next.
@@ -155,6 +162,7 @@ impl Net {
         op: &'static str,
         apply: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BackendError> {
+        self.lock().requests += 1;
         let answer = self.call(process, op, apply);
         let end = context.now() + timeout;
         let (kind, effect, message) = tokio::select! {

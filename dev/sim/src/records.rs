@@ -162,14 +162,18 @@ impl Records {
         if waiters(key, body).len() > 1 {
             Counts::add("several waiters queued");
         }
+        if key == "meta" && String::from_utf8_lossy(&body.bytes).contains("pauses") {
+            Counts::add("pause requested");
+        }
         writes.push((self.clock.unix_micros(), body.clone()));
         Written::Done(body.id.clone())
     }
 }
 
-/// When the entries of a queue record expire.
+/// When the waiters of a queue record expire. The entry of a pause is none, and is never removed before its expiry.
 fn waiters(key: &str, body: &Body) -> Vec<u64> {
     let json = if key.starts_with("queue/") { String::from_utf8_lossy(&body.bytes) } else { "".into() };
+    let json = json.replace("\"pause\",\"expires_us\":", "");
     let times = json.split("\"expires_us\":").skip(1).filter_map(|rest| rest.split([',', '}']).next());
     times.map(|time| time.parse().expect("a number")).collect()
 }

@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use leasehold_sim::{Counts, Modes, Scenario, search, simulate_behind};
+use leasehold_sim::{Counts, Load, Modes, Scenario, search, simulate_behind};
 
 fn repeats(scenario: Scenario, seeds: Range<u64>) {
     let mut previous = None;
@@ -141,9 +141,30 @@ fn a_distant_reader_gives_up_the_slot_that_a_near_one_keeps_taking() {
 }
 
 #[test]
-fn a_distant_reader_that_cannot_join_a_group_gives_up() {
-    let counts = passes(Scenario::WaitingRecords, 179_870_797_807_130..179_870_797_807_131);
-    assert_eq!(counts.of("reader outrun by other readers' groups"), 1);
+fn a_distant_reader_joins_although_a_near_one_keeps_starting_groups() {
+    passes(Scenario::WaitingRecords, 179_870_797_807_130..179_870_797_807_131);
+}
+
+/// Runs the first seeds that have this load.
+fn passes_under(load: Load, scenario: Scenario, seeds: usize) -> Counts {
+    let mut counts = Counts::default();
+    for seed in (0..u64::MAX).filter(|seed| Load::of(*seed) == Some(load)).take(seeds) {
+        counts.join(&passes(scenario, seed..seed + 1));
+    }
+    counts
+}
+
+#[test]
+fn a_distant_client_is_served_beside_sustained_traffic() {
+    passes_under(Load::Traffic, Scenario::Waiting, 2);
+    assert!(passes_under(Load::Traffic, Scenario::WaitingRecords, 4).of("pause requested") > 0);
+}
+
+#[test]
+fn a_burst_is_served_with_linear_requests() {
+    for scenario in [Scenario::Waiting, Scenario::WaitingRecords] {
+        assert_eq!(passes_under(Load::Burst, scenario, 4).of("checked: burst"), 4);
+    }
 }
 
 #[test]

@@ -16,7 +16,7 @@ pub(super) struct Violation {
     pub(super) what: String,
 }
 
-type Checked = Result<(), Violation>;
+pub(super) type Checked = Result<(), Violation>;
 
 macro_rules! ensure {
     ($holds:expr, $at:expr, $($what:tt)+) => {
@@ -25,6 +25,8 @@ macro_rules! ensure {
         }
     };
 }
+
+pub(super) use ensure;
 
 /// Time bounds, in nanoseconds.
 #[derive(Debug)]
@@ -44,7 +46,7 @@ pub(super) struct Bounds {
     /// Until all tasks of a phase have finished, once faults have stopped.
     pub(super) phase: u64,
     /// Whether the store orders the waiters of different clients.
-    is_fifo: bool,
+    pub(super) is_fifo: bool,
     modes: Modes,
     grants_permits: bool,
     /// For how much longer a permit may be unused: a released client's release does not wake a native waiter.
@@ -262,10 +264,6 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
         if request.began < history.quiet_from {
             continue;
         }
-        if check.was_outrun(request) {
-            Counts::add("reader outrun by other readers' groups");
-            continue;
-        }
         check.quiet_end(request)?;
         match request.kind {
             _ if request.is_try() => check.refusal(request)?,
@@ -362,19 +360,6 @@ impl Liveness<'_> {
         Ok(())
     }
 
-    /// Whether a reader gave up in time, on a store without a queue, because groups came and went faster than it can join one.
-    fn was_outrun(&self, request: &Request) -> bool {
-        let Request { kind, is_native, end, began, ended, wait, .. } = request;
-        if *kind != Kind::Reader || *is_native || self.bounds.is_fifo || *end != End::Outage {
-            return false;
-        }
-        let is_meanwhile =
-            |other: &&Request| other.kind == Kind::Reader && (*began..*ended).contains(&other.served);
-        let served = self.rivals(request).filter(is_meanwhile).count() as u64;
-        let took = ended - began;
-        took <= wait + self.bounds.recovery && served * self.bounds.round_trip * 4 >= took
-    }
-
     /// Without faults no call fails, and a wait ends on time.
     fn quiet_end(&self, request: &Request) -> Checked {
         let Request { end, ended, wait, .. } = request;
@@ -415,12 +400,8 @@ impl Liveness<'_> {
         Counts::add("checked: refused try");
         let mut rivals = self.rivals(request).filter(|other| self.overlaps(other, request));
         let has_reason = match request.kind {
-            // A released reader takes turns with native ones.
             Kind::Reader => {
-                let takes_turns = |other: &Request| {
-                    other.is_native != request.is_native && (other.is_native || !other.is_try())
-                };
-                rivals.any(|other| other.kind != Kind::Reader || takes_turns(other))
+                rivals.any(|other| other.kind != Kind::Reader || self.takes_turns(request, other))
             }
             // A waiter that has just been served counts twice, until it has left the queue.
             Kind::Permit => {
@@ -433,6 +414,18 @@ impl Liveness<'_> {
         };
         ensure!(has_reason, request.ended, "tries: {request} was refused without a holder or a waiter");
         Ok(())
+    }
+
+    /// Whether one of two readers is of a released client, and `other` looks like a writer to `reader`.
+    fn takes_turns(&self, reader: &Request, other: &Request) -> bool {
+        match (reader.is_native, other.is_native) {
+            (false, true) => true,
+            // Only its queue entry does, which has no mode.
+            (true, false) if !other.is_try() => {
+                reader.began < other.served.saturating_add(self.bounds.round_trip * 4)
+            }
+            _ => false,
+        }
     }
 
     /// From when `request` contends in the store: a client's tasks do so one at a time.
@@ -529,12 +522,20 @@ impl Liveness<'_> {
         if waiter.permits == 1 || !waits(waiter) {
             return false;
         }
+        let limits = self.believed_limits(caller, waiter.began, caller.waited_until() + self.bounds.handover);
+        let leaves = |permits: u32| limits.iter().any(|limit| caller.permits + permits <= *limit);
         if waiter.is_native && self.bounds.grants_permits {
-            return !caller.is_native;
+            return !caller.is_native && leaves(1);
         }
-        // An emulating waiter states its need only once it holds the gate.
+        // An emulating waiter states its need only once it holds the gate. The caller leaves enough for the one that does, so
+        // that one is being served.
+        let due = caller.served.saturating_add(self.bounds.handover + self.bounds.unannounced);
+        let is_being_served = |it: &Request| it.waited_until() < due || limits.len() > 1;
         let placed = self.contends_from(waiter) + self.bounds.handover;
-        self.rivals(waiter).any(|it| it.id != caller.id && it.began < placed && waits(it))
+        leaves(1)
+            && self
+                .rivals(waiter)
+                .any(|it| it.id != caller.id && it.began < placed && waits(it) && is_being_served(it))
     }
 
     /// Permits go to waiters in the order of their arrival.

@@ -5,6 +5,8 @@
 //! 1. **Faults.** Messages get lost, and processes and the store pause or crash. Then the faults stop.
 //! 2. **Quiet.** New tasks run on the same clients. Links are still slow and callers still cancel, but nothing fails,
 //!    so the time bounds are tight and every refusal needs a reason.
+//!
+//! A few runs then add a phase under [`load`].
 
 mod bell;
 mod check;
@@ -12,6 +14,7 @@ mod exclusive;
 pub(crate) mod failover;
 mod history;
 mod link;
+mod load;
 mod plan;
 mod store;
 mod work;
@@ -26,6 +29,7 @@ use self::check::{Bounds, Violation};
 use self::exclusive::OnlyExclusive;
 use self::history::Recorder;
 use self::link::Link;
+pub use self::load::Load;
 pub use self::plan::Modes;
 use self::plan::Workload;
 use self::store::{Queues, Store};
@@ -76,6 +80,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "period skipped",
     "failed job ran again",
     // Checks that had something to check.
+    "checked: burst",
+    "checked: distant client beside traffic",
     "checked: refused try",
     "checked: order of two writers",
     "checked: order of two permits",
@@ -196,17 +202,22 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let bounds = Bounds::new(&cluster.plan, &workload, options.as_ref());
     let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, records, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
-    let history = run.recorder.lock().clone();
+    let mut history = run.recorder.lock().clone();
     let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
-    let checked = check::safety(&history, run.workload.modes).and(live);
+    let mut checked = check::safety(&history, run.workload.modes).and(live);
+    let mut hasher = DefaultHasher::new();
+    history.hash(&mut hasher);
+    if let Some(load) = Load::of(seed).filter(|_| checked.is_ok()) {
+        checked = run.load(load, seed);
+        history = run.recorder.lock().clone();
+        history.hash(&mut hasher);
+    }
     let violation = checked.err().map(|Violation { at, what }| {
         let mut text = format!("{what}\n{:?}\n{:?}\n{:?}\n", run.cluster.plan, run.workload, run.bounds);
         text += &options.map_or(format!("{:?}\n", Queues::of(seed)), |options| format!("{options:?}\n"));
         let _ = write!(text, "{history}{}", run.store.calls_until(at));
         text
     });
-    let mut hasher = DefaultHasher::new();
-    history.hash(&mut hasher);
     drop(run);
     Outcome { seed, violation, counts: Counts::take(), digest: hasher.finish() }
 }

@@ -30,21 +30,43 @@ pub(super) fn spawn_tasks(
     recorder: &Recorder,
 ) {
     for _ in 0..workload.hosts[number].tasks {
-        let task = Task {
-            process: number,
-            client: process.client.clone(),
-            context: process.context.clone(),
-            clock: Arc::clone(&process.clock),
-            workload: Arc::clone(workload),
-            recorder: recorder.clone(),
-        };
-        process.spawn(Arc::new(task).run(Rng::new(), has_crashed));
+        let task = Task::new(process, number, workload, recorder);
+        process.spawn(task.run(Rng::new(), has_crashed));
     }
     if let Some(collector) = workload.collector.filter(|it| it.process == number) {
         let rng = Rng::with_seed(collector.seed ^ recorder.now());
         let (client, context) = (process.client.clone(), process.context.clone());
         process.spawn(collect(client, context, workload.pace, rng));
     }
+}
+
+/// One request that waits until it is served, after a pause.
+#[derive(Clone, Copy)]
+pub(super) struct Step {
+    pub(super) pause: u64,
+    pub(super) kind: Kind,
+    pub(super) limit: u32,
+    pub(super) permits: u32,
+    pub(super) work: u64,
+}
+
+/// Starts a task that makes the given requests, for a name that the random tasks do not use.
+pub(super) fn spawn_steps(
+    process: &mut Process,
+    number: usize,
+    workload: &Arc<Workload>,
+    recorder: &Recorder,
+    steps: impl Iterator<Item = Step> + Send + 'static,
+) {
+    let task = Task::new(process, number, workload, recorder);
+    process.spawn(async move {
+        for Step { pause, kind, limit, permits, work } in steps {
+            task.context.sleep(Duration::from_nanos(pause)).await;
+            let (names, ttl, drawn) = (vec!["busy"], task.workload.ttls[0], task.draw(kind, &mut Rng::new()));
+            let request = Request { names, ttl, wait: NEVER, limit, permits, reads_too: false, ..drawn };
+            task.complete(request, Duration::from_nanos(work)).await;
+        }
+    });
 }
 
 /// Collects garbage for about as long as the other tasks run.
@@ -68,6 +90,17 @@ struct Task {
 }
 
 impl Task {
+    fn new(process: &Process, number: usize, workload: &Arc<Workload>, recorder: &Recorder) -> Arc<Self> {
+        Arc::new(Task {
+            process: number,
+            client: process.client.clone(),
+            context: process.context.clone(),
+            clock: Arc::clone(&process.clock),
+            workload: Arc::clone(workload),
+            recorder: recorder.clone(),
+        })
+    }
+
     async fn run(self: Arc<Self>, mut rng: Rng, has_crashed: bool) {
         let Workload { pace, cancels, limits, .. } = *self.workload;
         let Host { rounds, pause, work, kinds, .. } = self.workload.hosts[self.process];
@@ -105,19 +138,18 @@ impl Task {
 
     /// Repeats the reset until it succeeds.
     async fn reset_limit(self: &Arc<Self>, rng: &mut Rng) {
-        loop {
-            let request = self.draw(Kind::ResetLimit, rng);
-            let call =
-                Call { task: Arc::clone(self), id: request.id, length: Duration::ZERO, is_untidy: false };
-            self.recorder.lock().requests.push(request.clone());
-            let mut ending = Ending { call: call.clone(), end: End::Crashed };
-            ending.end = call.start(request).await.unwrap_or_else(end_of);
-            if ending.end == End::Done {
-                return;
-            }
-            drop(ending);
+        while self.complete(self.draw(Kind::ResetLimit, rng), Duration::ZERO).await != End::Done {
             self.context.sleep(Duration::from_millis(500)).await;
         }
+    }
+
+    /// Makes a request that is not cancelled, with work of this `length`.
+    async fn complete(self: &Arc<Self>, request: Request, length: Duration) -> End {
+        let call = Call { task: Arc::clone(self), id: request.id, length, is_untidy: false };
+        self.recorder.lock().requests.push(request.clone());
+        let mut ending = Ending { call: call.clone(), end: End::Crashed };
+        ending.end = call.start(request).await.unwrap_or_else(end_of);
+        ending.end.clone()
     }
 
     fn draw(&self, kind: Kind, rng: &mut Rng) -> Request {
