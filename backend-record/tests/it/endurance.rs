@@ -179,6 +179,8 @@ mod one_by_one {
         excess_acquires_end_in_time,
         waiting_clients_leave_room,
         reading_clients_leave_room,
+        distant_readers_outlast_traffic,
+        distant_permits_outlast_traffic,
         tokens_rise_after_a_clean_up,
         single_use_names_leave_nothing,
         denials_end_nobody,

@@ -1,7 +1,7 @@
 //! The table of the endurance group.
 
 use crate::case::cases;
-use crate::cases::endurance::{burst, capacity, crowd, distance, growth, outage, overload};
+use crate::cases::endurance::{burst, capacity, crowd, distance, growth, outage, overload, traffic};
 use crate::{Case, Need};
 
 /// So many cases at the top of the table mostly sleep, and run together. Each of the others has the server to itself.
@@ -28,6 +28,10 @@ pub const CASES: &[Case] = cases! {
         => overload::excess_acquires_end_in_time;
     "endurance/reading_clients_leave_room" needs [Need::READERS] proven_by []
         => crowd::reading_clients_leave_room;
+    "endurance/distant_readers_outlast_traffic" needs [Need::READERS] proven_by []
+        => traffic::distant_readers_outlast_traffic;
+    "endurance/distant_permits_outlast_traffic" needs [Need::Fenced] proven_by []
+        => traffic::distant_permits_outlast_traffic;
     "endurance/single_use_names_leave_nothing" needs [Need::Admin, Need::SIZE] proven_by []
         => growth::single_use_names_leave_nothing;
     "endurance/denials_end_nobody" needs [Need::DENIAL] proven_by []

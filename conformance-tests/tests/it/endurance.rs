@@ -80,6 +80,8 @@ pass!(
     overload_costs_only_the_excess,
     waiting_clients_leave_room,
     reading_clients_leave_room,
+    distant_readers_outlast_traffic,
+    distant_permits_outlast_traffic,
     tokens_rise_after_a_clean_up,
     restart_ends_nobody
 );

@@ -7,6 +7,7 @@ pub(crate) mod distance;
 pub(crate) mod growth;
 pub(crate) mod outage;
 pub(crate) mod overload;
+pub(crate) mod traffic;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
