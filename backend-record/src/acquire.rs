@@ -97,8 +97,22 @@ impl Call<'_> {
         }
     }
 
-    /// The name, and `meta` if that takes no request of its own; or the refusal, if somebody is in the way.
+    /// As [`Call::examine`], after any pause that another call has asked for.
     pub(crate) async fn arrive(
+        &mut self,
+        request: &AcquireRequest,
+    ) -> Result<Result<(State, Option<Meta>), Contention>, BackendError> {
+        loop {
+            let found = self.examine(request).await?;
+            let is_new = found.as_ref().is_ok_and(|(state, _)| !state.lease.is_held_by(request.owner));
+            if !is_new || !self.observe_pause(request).await {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// The name, and `meta` if it was read; or the refusal, if somebody is in the way.
+    async fn examine(
         &mut self,
         request: &AcquireRequest,
     ) -> Result<Result<(State, Option<Meta>), Contention>, BackendError> {
@@ -108,14 +122,20 @@ impl Call<'_> {
         keys.extend((keys.len() < client.options.keys_per_read).then(|| META.to_owned()));
         let mut raw = self.read_many(keys).await?.into_iter();
         let state = self.state(name, &mut raw)?;
-        let fresh = raw.next().map(|raw| self.decode::<Meta>(Some(raw))).transpose()?.map(|slot| slot.data);
+        let fresh = raw.next().map(|raw| self.decode_meta(Some(raw))).transpose()?;
         if let Some(token) = state.lease.vanished
             && let Some(ttl) = self.wait_out(name, token, fresh).await?
         {
             return Ok(Err(Contention::new(None, Some(ttl))));
         }
+        // A client that rarely joins would learn of a pause only after its write.
+        let may_miss_pause = fresh.is_none()
+            && state.lease.readers.group.is_some()
+            && self.is_first_try()
+            && client.pauses.lock().is_outdated(state.lease.slot.timing.sent);
         Ok(match state.refusal(&request.claim()) {
             Some(held) => Err(held),
+            None if may_miss_pause => Ok((state, Some(self.read_meta().await?))),
             None => Ok((state, fresh)),
         })
     }

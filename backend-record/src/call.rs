@@ -12,18 +12,24 @@ use parking_lot::Mutex;
 
 use crate::error::StoreError;
 use crate::expiry::{Sightings, Timing};
-use crate::format::{self, Data, META, Meta};
+use crate::format::{self, Data, META, Meta, MetaAndPauses};
 use crate::line::{Lines, PATIENCE, Turn};
 use crate::options::Options;
+use crate::pause::Pauses;
 use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
 use crate::store::{Foreign, Written};
 use crate::watch::Watch;
 
 /// Each conflict means that another client has made progress, so a call retries: for the timeout of a request, and within
-/// these counts.
-const CONFLICTS_MIN: u32 = 8;
+/// these counts. A holder's call retries up to the larger one.
+const CONFLICTS_MIN: u32 = 12;
 const CONFLICTS_MAX: u32 = 256;
-const CONFLICT_PAUSE_MAX: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
+/// Releases are what ends the contention, so their backoff stops growing at so many round trips.
+const RELEASE_BACKOFF_MAX: u32 = 3;
+/// A call asks for a [pause](crate::pause) once it has lost so often, and for so long. Equal rivals rarely get there.
+const STARVED_CONFLICTS: u32 = 3;
+const STARVED_AFTER: Duration = Duration::from_millis(200);
 /// After this many requests, a call goes to the back of the queue. Scans would otherwise starve all younger calls.
 const REQUESTS_AHEAD_MAX: u32 = 8;
 
@@ -37,6 +43,7 @@ pub(crate) struct Client {
     pub(crate) sightings: Mutex<Sightings>,
     /// As it was last read. A grant that relies on it is checked afterwards.
     pub(crate) meta: Mutex<Meta>,
+    pub(crate) pauses: Mutex<Pauses>,
     pub(crate) entries: Arc<QueueEntries>,
     pub(crate) watch: Watch,
     pub(crate) lines: Lines,
@@ -48,6 +55,7 @@ impl Client {
             pool: Pool::new(Arc::clone(&connect), context.clone(), &options),
             id: leasehold_core::unique_u64() as u32,
             meta: Mutex::default(),
+            pauses: Mutex::default(),
             profile: options.profile(),
             sightings: Mutex::new(Sightings::new(options.tolerance())),
             entries: Arc::default(),
@@ -70,6 +78,8 @@ impl Client {
             effect: Effect::None,
             conflicts: 0,
             first_conflict_at: None,
+            pauses: 0,
+            pauses_until: None,
             rank: None,
             give_up_at: BootTime::MAX,
         }
@@ -142,7 +152,11 @@ pub(crate) struct Call<'a> {
     effect: Effect,
     conflicts: u32,
     first_conflict_at: Option<BootTime>,
-    /// For a reader's renewal: how many other readers expire sooner, and the longest pause that it can afford.
+    /// How many pauses it has written.
+    pub(crate) pauses: u32,
+    /// From then on, it waits for no further pause.
+    pub(crate) pauses_until: Option<BootTime>,
+    /// For a reader's renewal: how many other readers expire sooner, and the longest backoff that it can afford.
     pub(crate) rank: Option<(u32, Duration)>,
     /// From then on, a conflict ends it.
     pub(crate) give_up_at: BootTime,
@@ -251,6 +265,26 @@ impl Call<'_> {
         result
     }
 
+    pub(crate) fn is_of_holder(&self) -> bool {
+        matches!(self.priority, Priority::Renewal | Priority::Release)
+    }
+
+    pub(crate) fn is_first_try(&self) -> bool {
+        self.conflicts == 0
+    }
+
+    /// Whether it is unlikely to win unless its rivals pause.
+    pub(crate) fn is_starved(&self) -> bool {
+        let is_long = |first| {
+            self.client.context.now().since(first) >= STARVED_AFTER.min(self.give_up_at.since(first) / 4)
+        };
+        self.conflicts >= STARVED_CONFLICTS && self.first_conflict_at.is_some_and(is_long)
+    }
+
+    pub(crate) fn forget_conflicts(&mut self) {
+        (self.conflicts, self.first_conflict_at) = (0, None);
+    }
+
     /// Counts a step that another client has overtaken, and fails if that keeps happening.
     pub(crate) fn note_conflict(&mut self) -> Result<(), BackendError> {
         let now = self.client.context.now();
@@ -258,7 +292,7 @@ impl Call<'_> {
         self.conflicts += 1;
         let kind = match self.conflicts {
             CONFLICTS_MAX.. => ErrorKind::Unavailable,
-            CONFLICTS_MIN.. if is_late => ErrorKind::Timeout,
+            CONFLICTS_MIN.. if is_late && !self.is_of_holder() => ErrorKind::Timeout,
             _ if now >= self.give_up_at => ErrorKind::Timeout,
             _ => return Ok(()),
         };
@@ -345,6 +379,25 @@ impl Call<'_> {
         slot: &mut Slot<T>,
         then: Option<&'static str>,
     ) -> Result<(bool, Option<Raw>), BackendError> {
+        let (context, sent) = (&self.client.context, self.client.context.now());
+        let written = self.write(slot, then).await?;
+        if !written.0 {
+            let (round_trip, whole_try) = (context.now().since(sent), context.now().since(slot.timing.sent));
+            self.note_conflict()?;
+            self.back_off(round_trip).await;
+            if let Some(name) = self.name.filter(|_| self.is_starved() && slot.key != META) {
+                Box::pin(self.request_pause(name, whole_try)).await;
+            }
+        }
+        Ok(written)
+    }
+
+    /// As [`Call::swap_then`], but a conflict has no consequences.
+    pub(crate) async fn write<T: Data>(
+        &mut self,
+        slot: &mut Slot<T>,
+        then: Option<&'static str>,
+    ) -> Result<(bool, Option<Raw>), BackendError> {
         let (body, most) = (format::encode(&slot.key, &slot.data), self.client.options.record_bytes_max);
         if body.bytes.len() > most {
             let message = format!(
@@ -376,9 +429,12 @@ impl Call<'_> {
             return Ok((true, raw));
         }
         self.effect = effect;
-        self.note_conflict()?;
-        // A record takes one write per round trip, so rivals spread out over as many.
-        let (now, round_trip) = (context.now(), context.now().since(sent));
+        Ok((false, None))
+    }
+
+    /// A record takes one write per round trip, so rivals spread out over as many.
+    async fn back_off(&self, round_trip: Duration) {
+        let (context, now) = (&self.client.context, self.client.context.now());
         let pause = match self.rank {
             // Readers see each other's expiries, so they can go in the order of their deadlines.
             Some((sooner, longest)) => (round_trip * sooner)
@@ -386,14 +442,14 @@ impl Call<'_> {
                 .mul_f64(1.0 + fastrand::f64() / 4.0)
                 .min(self.give_up_at.since(now)),
             None => {
-                (round_trip * (self.conflicts - 1)).min(CONFLICT_PAUSE_MAX).mul_f64(0.5 + fastrand::f64())
+                let most = if self.priority == Priority::Release { RELEASE_BACKOFF_MAX } else { u32::MAX };
+                (round_trip * (self.conflicts - 1).min(most)).min(BACKOFF_MAX).mul_f64(0.5 + fastrand::f64())
             }
         };
         if !pause.is_zero() {
             context.restart_timeouts(now + pause);
             context.sleep(pause).await;
         }
-        Ok((false, None))
     }
 
     /// Applies `change` to the current record until the write succeeds. `change` also returns whether to write.
@@ -402,7 +458,7 @@ impl Call<'_> {
         key: String,
         mut change: impl FnMut(&mut Slot<T>) -> (R, bool) + Send,
     ) -> Result<R, BackendError> {
-        (self.conflicts, self.first_conflict_at) = (0, None);
+        self.forget_conflicts();
         loop {
             let mut slot = self.read(key.clone()).await?;
             let (result, is_changed) = change(&mut slot);
@@ -418,10 +474,15 @@ impl Call<'_> {
 
     /// Reads `meta`, unless `raw` has just been read.
     pub(crate) async fn meta_from(&mut self, raw: Option<Raw>) -> Result<Meta, BackendError> {
-        let slot: Slot<Meta> =
-            if raw.is_some() { self.decode(raw)? } else { self.read(META.to_owned()).await? };
-        *self.client.meta.lock() = slot.data;
-        Ok(slot.data)
+        let raw = if raw.is_some() { raw } else { self.read_many(vec![META.to_owned()]).await?.pop() };
+        self.decode_meta(raw).inspect(|meta| *self.client.meta.lock() = *meta)
+    }
+
+    /// Also notes the pauses.
+    pub(crate) fn decode_meta(&self, raw: Option<Raw>) -> Result<Meta, BackendError> {
+        let slot: Slot<MetaAndPauses> = self.decode(raw)?;
+        self.client.pauses.lock().note(&slot, self.client.options.tolerance());
+        Ok(slot.data.meta)
     }
 
     /// Returns the changed record.

@@ -180,6 +180,16 @@ pub(crate) struct Entry {
 
 impl Entry {
     const SHARED: &'static str = "/shared";
+    const PAUSE: &'static str = "pause";
+
+    /// A [`Pause`] for the releases that know none.
+    pub(crate) fn of_pause(expires_us: u64) -> Self {
+        Entry { ticket: Self::PAUSE.to_owned(), expires_us }
+    }
+
+    pub(crate) fn is_waiter(&self) -> bool {
+        self.ticket != Self::PAUSE
+    }
 
     pub(crate) fn new(owner: &OwnerId, mode: Mode, expires_us: u64) -> Self {
         let suffix = if mode == Mode::Shared { Self::SHARED } else { "" };
@@ -227,6 +237,29 @@ pub(crate) struct Meta {
 
 impl Data for Meta {
     const PREFIX: &'static str = META;
+}
+
+/// All of the record `meta`. A write of [`Meta`] alone drops the pauses, as releases up to 0.1.4 do.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct MetaAndPauses {
+    #[serde(flatten)]
+    pub(crate) meta: Meta,
+    #[serde(default)]
+    pub(crate) pauses: Vec<Pause>,
+}
+
+impl Data for MetaAndPauses {
+    const PREFIX: &'static str = META;
+}
+
+/// A request to delay the acquires of one lock.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Pause {
+    pub(crate) id: u32,
+    /// A hash, because every client may read `meta`.
+    pub(crate) lock: u32,
+    pub(crate) stamp_us: u64,
+    pub(crate) length_us: u64,
 }
 
 impl Meta {

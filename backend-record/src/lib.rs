@@ -9,7 +9,7 @@
 //! | `lease/NAME` | the last token, and the owner, TTL and store time of the last write; the readers |
 //! | `queue/NAME` | the waiters, in order |
 //! | `values/NAME` | the fenced values and their high-water mark |
-//! | `meta` | the token floor of all names, and the highest epoch |
+//! | `meta` | the token floor of all names, the highest epoch, and requests for a pause |
 
 mod acquire;
 mod admin;
@@ -24,6 +24,7 @@ mod lease;
 mod line;
 mod observe;
 mod options;
+mod pause;
 mod pool;
 mod queue;
 mod readers;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use leasehold_core::{BackendError, HolderView, Inspection, LeaseName, Watcher, async_trait};
 
 use crate::call::{Call, Client};
-use crate::format::{Data, Lease, META, Meta};
+use crate::format::{Data, Lease, META};
 use crate::queue::State;
 use crate::wait::Poller;
 
@@ -29,12 +29,13 @@ impl Call<'_> {
         }
         let keys = names.iter().flat_map(|name| client.state_keys(name)).chain([META.to_owned()]).collect();
         let mut raw = self.read_many(keys).await?.into_iter();
-        let floor = self.decode::<Meta>(raw.next_back())?.data.floor();
+        let floor = self.decode_meta(raw.next_back())?.floor();
         let inspections = names.iter().map(|name| {
             let State { lease, queue } = self.state(name, &mut raw)?;
             let floor = floor.max(lease.slot.data.token.map(|token| token.0));
             let mut inspection = lease.readers.inspect(lease.record.as_ref(), name, lease.now, floor);
-            inspection.waiting = queue.map(|queue| queue.data.entries.len() as u64);
+            inspection.waiting =
+                queue.map(|queue| queue.data.entries.iter().filter(|it| it.is_waiter()).count() as u64);
             Ok(inspection)
         });
         Ok(inspections.collect())

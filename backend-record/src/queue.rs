@@ -25,7 +25,7 @@ impl State {
         let entries = self.queue.as_ref().map_or(&[][..], |queue| &queue.data.entries);
         let (ticket, mode) = (queue_ticket(&claim.owner), claim.mode);
         let earlier = entries.iter().take_while(move |entry| entry.ticket() != ticket);
-        earlier.filter(move |entry| conflicts(mode, entry.mode()))
+        earlier.filter(move |entry| entry.is_waiter() && conflicts(mode, entry.mode()))
     }
 
     /// Whether the name is taken in a mode that excludes the claim.

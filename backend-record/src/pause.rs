@@ -1,0 +1,166 @@
+//! A call that keeps losing its compare-and-swap asks all clients to pause their acquires of that lock.
+//!
+//! The request is in `meta`, which every acquire reads and hardly anything writes, so a distant client can win that write.
+//! A pause ends by itself, refuses nobody, and plays no part in mutual exclusion. `DESIGN.md` has the protocol.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use leasehold_core::{AcquireRequest, BackendError, BootTime, LeaseName, RecordKind};
+
+use crate::call::{Call, Slot};
+use crate::format::{Data, Entry, META, MetaAndPauses, Pause, Queue};
+
+/// The longest pause, and the longest time that one acquire spends in pauses.
+const LENGTH_MAX: Duration = Duration::from_secs(2);
+/// A call's first pause lasts for so many of its tries: one until it is written, one for the write, and one to spare.
+const TRIES_PER_PAUSE: u32 = 3;
+/// A lease's TTL counts from before its acquire, which therefore pauses for at most this part of it.
+const TTL_PARTS: u32 = 8;
+/// Every acquire reads all of them.
+const STORED_MAX: usize = 32;
+const WRITES_MAX: u32 = 3;
+/// If so many pauses have not helped, the rivals may be of a release that knows none.
+const IGNORED_MAX: u32 = 2;
+/// For how long a reader that joins others relies on its client's last read of `meta`.
+const KNOWN_FOR: Duration = Duration::from_millis(100);
+
+/// The pauses that a client has seen.
+#[derive(Default)]
+pub(crate) struct Pauses {
+    by_id: BTreeMap<u32, Known>,
+    read_at: BootTime,
+}
+
+struct Known {
+    lock: u32,
+    /// Fixed by the first sighting, because the store's clock may be coarser than a pause.
+    until: BootTime,
+    /// It is for an acquire of this client, which may take several calls.
+    is_own: bool,
+}
+
+impl Pauses {
+    pub(crate) fn note(&mut self, meta: &Slot<MetaAndPauses>, tolerance: Duration) {
+        let (stored, read) = (&meta.data.pauses, meta.timing);
+        self.read_at = self.read_at.max(read.replied);
+        self.by_id.retain(|id, known| read.sent < known.until || stored.iter().any(|pause| pause.id == *id));
+        for pause in stored.iter().take(STORED_MAX) {
+            let age = Duration::from_micros(read.store_us.saturating_sub(pause.stamp_us));
+            let length = Duration::from_micros(pause.length_us).min(LENGTH_MAX);
+            let until = read.replied + length.saturating_sub(age.saturating_sub(tolerance));
+            self.by_id.entry(pause.id).or_insert(Known { lock: pause.lock, until, is_own: false });
+        }
+    }
+
+    pub(crate) fn is_outdated(&self, now: BootTime) -> bool {
+        now.since(self.read_at) > KNOWN_FOR
+    }
+
+    /// The pause of `lock` that ends last, if that is after `at`.
+    fn beyond(&mut self, lock: u32, at: BootTime) -> Option<&mut Known> {
+        self.by_id.values_mut().filter(|it| it.lock == lock && at < it.until).max_by_key(|it| it.until)
+    }
+}
+
+/// The FNV-1a hash of the user's name, which a lock's slots, permits, gates and fenced values share. It is stored.
+fn lock_of(name: &LeaseName) -> u32 {
+    let text = name.as_str();
+    let text = RecordKind::of(name).and_then(|_| text.split_once('/')).map_or(text, |(_, given)| given);
+    let given =
+        ["#reader-", "#permit-"].iter().find_map(|slot| text.rsplit_once(slot)).map_or(text, |it| it.0);
+    given.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
+impl Call<'_> {
+    /// Waits out a pause of the request's lock, and returns whether there was one.
+    pub(crate) async fn observe_pause(&mut self, request: &AcquireRequest) -> bool {
+        let (context, now) = (&self.client.context, self.client.context.now());
+        // The lease that closes a group is part of a release.
+        if self.is_starved() || RecordKind::of(&request.name) == Some(RecordKind::Closing) {
+            return false;
+        }
+        let until = match self.client.pauses.lock().beyond(lock_of(&request.name), now) {
+            Some(pause) if !pause.is_own => pause.until,
+            _ => return false,
+        };
+        let spare = context.queue_deadline().map_or(LENGTH_MAX, |deadline| deadline.since(now) / 2);
+        let longest = LENGTH_MAX.min(spare).min(request.store_ttl / TTL_PARTS);
+        let until = until.min(*self.pauses_until.get_or_insert(now + longest));
+        if until <= now {
+            return false;
+        }
+        context.restart_timeouts(until);
+        context.sleep_until(until).await;
+        self.forget_conflicts();
+        // Sleeps end early once the watchdog has stopped.
+        context.now() >= until
+    }
+
+    /// Makes sure of a pause that outlasts this call's next try, which `takes` that long. After a failure, the call goes on
+    /// without one.
+    pub(crate) async fn request_pause(&mut self, name: &LeaseName, takes: Duration) {
+        let length = takes.saturating_mul(TRIES_PER_PAUSE << self.pauses.min(8)).min(LENGTH_MAX);
+        // Its writes are no effect of the caller's operation.
+        let (mut call, lock) = (self.clone(), lock_of(name));
+        if length.is_zero()
+            || !matches!(call.write_pause(lock, takes.min(length / 2), length).await, Ok(true))
+        {
+            return;
+        }
+        self.pauses += 1;
+        if self.pauses > IGNORED_MAX && self.client.options.has_queue {
+            let _ = call.stop_released_clients(name, length).await;
+        }
+    }
+
+    /// Returns whether it wrote one. Another client's pause will do if it `lasts` long enough.
+    async fn write_pause(
+        &mut self,
+        lock: u32,
+        lasts: Duration,
+        length: Duration,
+    ) -> Result<bool, BackendError> {
+        let (client, is_own) = (self.client, !self.is_of_holder());
+        let is_covered = || {
+            let end = client.context.now() + lasts;
+            client.pauses.lock().beyond(lock, end).map(|pause| pause.is_own |= is_own).is_some()
+        };
+        if is_covered() {
+            return Ok(false);
+        }
+        for _ in 0..WRITES_MAX {
+            let mut meta: Slot<MetaAndPauses> = self.read(META.to_owned()).await?;
+            client.pauses.lock().note(&meta, client.options.tolerance());
+            if is_covered() {
+                break;
+            }
+            let (read, id) = (meta.timing, leasehold_core::unique_u64() as u32);
+            let is_live = |id| client.pauses.lock().by_id.get(&id).is_some_and(|it| read.replied < it.until);
+            let pauses = &mut meta.data.pauses;
+            pauses.retain(|pause| pause.lock != lock && is_live(pause.id));
+            pauses
+                .insert(0, Pause { id, lock, stamp_us: read.store_us, length_us: length.as_micros() as u64 });
+            pauses.truncate(STORED_MAX);
+            if self.write(&mut meta, None).await?.0 {
+                client.pauses.lock().by_id.insert(id, Known { lock, until: read.sent + length, is_own });
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Puts an entry at the head of the queue, which releases up to 0.1.4 take for a waiting writer.
+    async fn stop_released_clients(
+        &mut self,
+        name: &LeaseName,
+        length: Duration,
+    ) -> Result<(), BackendError> {
+        let mut queue: Slot<Queue> = self.read(Queue::key(name)).await?;
+        let lasts = length.saturating_add(self.client.options.tolerance());
+        let lasts_us = u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX);
+        queue.data.entries.retain(Entry::is_waiter);
+        queue.data.entries.insert(0, Entry::of_pause(queue.timing.store_us.saturating_add(lasts_us)));
+        self.write(&mut queue, None).await.map(drop)
+    }
+}
