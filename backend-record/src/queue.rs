@@ -48,6 +48,7 @@ impl State {
         if let (false, Some(waiter), Some(queue)) = (is_taken, waiter, &self.queue) {
             held.remaining = Some(time_left(waiter, queue.timing.store_us));
         }
+        held.is_reserved_for_waiter = !is_taken;
         held.is_behind_writer = waiter.is_some() && claim.mode == Mode::Shared;
         Some(held)
     }

@@ -97,11 +97,18 @@ impl Occupant {
         }
     }
 
-    pub(crate) fn contention(&self) -> Contention {
+    pub(crate) fn contention(&self, mode: leasehold_core::Mode) -> Contention {
         match self {
             // It was freed while we looked.
             Occupant::Nobody => Contention::default(),
-            Occupant::Holder(found) => Contention::new(Some(found.view()), Some(found.record.ttl())),
+            Occupant::Holder(found) => {
+                let view = found.view();
+                // Readers alone would have admitted a reader.
+                let is_behind_writer = mode == leasehold_core::Mode::Shared && view.is_shared;
+                let mut seen = Contention::new(Some(view), Some(found.record.ttl()));
+                seen.is_behind_writer = is_behind_writer;
+                seen
+            }
             Occupant::Kept(left, _) => Contention::new(None, Some(*left)),
         }
     }

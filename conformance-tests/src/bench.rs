@@ -395,6 +395,11 @@ impl Bench {
         self.0.harness.name()
     }
 
+    /// Whether this is one of leasehold's own deployments, which must also give the optional details of a refusal.
+    pub(crate) fn is_built_in(&self) -> bool {
+        crate::shipped::Deployment::of(self.store()).is_some()
+    }
+
     /// Whether the store is reached over connections.
     pub(crate) fn is_over_tcp(&self) -> bool {
         self.store().over_tcp().is_ok()

@@ -203,3 +203,20 @@ def test_an_async_wait_does_not_block_the_loop(memory, name):
         await patient
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("own", "waiter", "cause"),
+    [
+        ({"shared": True}, {}, "a waiting writer"),
+        ({"limit": 2}, {"limit": 2, "permits": 2}, "a waiter for 2 permits"),
+    ],
+)
+def test_held_names_the_waiter_that_is_in_the_way(client, connect, url, name, own, waiter, cause):
+    lease = client.lock(name, **own).acquire()
+    waiting = spawn(connect(url).lock(name, **waiter).acquire)
+    until(lambda: not is_free(client, name, **own))
+    with pytest.raises(lh.Held, match=cause):
+        client.lock(name, wait=0, **own).acquire()
+    lease.release()
+    waiting.result(LIMIT).release()

@@ -147,6 +147,7 @@ impl Sight {
         }
         let mut contention = Contention::new(self.shown_holder(), self.longest_ttl().or(Some(PLACE_TTL)));
         contention.is_behind_writer = self.is_shared && before.is_some();
+        contention.is_reserved_for_waiter = self.holder.is_none() || self.may_join;
         contention.place = place.map(|place| place.chunk.granted);
         contention.ahead = match (place, before) {
             (None, _) => Some(self.waiting),

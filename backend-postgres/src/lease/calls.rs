@@ -186,7 +186,9 @@ impl Store {
             return Ok(Tried::Held(seen));
         }
         if get::<bool>(op, row, "queued")? && look.row.is_some_and(|row| row.owner != Some(request.owner)) {
-            return Ok(Tried::Held(Contention::new(None, Some(QueueEntry::TTL_MAX))));
+            let mut seen = Contention::new(None, Some(QueueEntry::TTL_MAX));
+            seen.is_reserved_for_waiter = true;
+            return Ok(Tried::Held(seen));
         }
         Ok(missed)
     }

@@ -389,7 +389,10 @@ fn held(op: &'static str, mode: Mode, refusal: &[Value]) -> Result<Contention, B
     match refusal {
         [] => contention.is_outdated = true,
         // The name is free, and an earlier waiter is next.
-        [Value::Int(left)] => contention.remaining = Some(record::left(*left)),
+        [Value::Int(left)] => {
+            contention.remaining = Some(record::left(*left));
+            contention.is_reserved_for_waiter = true;
+        }
         [Value::BulkString(record), Value::Int(left), Value::BulkString(floor), queue @ ..] => {
             if queue.is_empty() || !record.is_empty() {
                 contention = seen(op, record, *left, record::token(floor), None)?.contention();

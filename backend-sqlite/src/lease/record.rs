@@ -226,6 +226,7 @@ impl Look {
         let mut seen = held.map(|record| readers.contention(record, now)).unwrap_or_default();
         if !readers.held_against(held, claim.owner, now).is_some_and(|mode| conflicts(claim, mode)) {
             seen.remaining = Some(waiter?.left);
+            seen.is_reserved_for_waiter = true;
         }
         seen.is_behind_writer = waiter.is_some() && claim.mode == Mode::Shared;
         Some(seen)

@@ -175,7 +175,7 @@ impl Store {
             let line = self.leave_worn(OP, made, give_up).await?;
             return Ok(match self.occupant(&session, OP, name, &line, give_up).await.or_error(OP)? {
                 Occupant::Nobody => Tried::Freed,
-                occupant => Tried::Held(occupant.contention()),
+                occupant => Tried::Held(occupant.contention(request.mode)),
             });
         }
         let Made { mut entry, line, sent, is_newest, .. } = made;
@@ -522,7 +522,7 @@ impl Store {
         match occupant.or_error(OP)? {
             Occupant::Nobody if !stays => Ok(Tried::Freed),
             occupant => {
-                let mut contention = occupant.contention();
+                let mut contention = occupant.contention(request.mode);
                 contention.ahead = stays.then_some(before.places.len() as u64);
                 Ok(Tried::Held(contention))
             }
@@ -603,7 +603,7 @@ impl Store {
         Ok(Some(match occupant {
             // Only when nobody is left there is one write more: whoever writes beside others is in their way.
             Occupant::Nobody => Tried::Freed,
-            occupant => Tried::Held(occupant.contention()),
+            occupant => Tried::Held(occupant.contention(request.mode)),
         }))
     }
 }

@@ -108,7 +108,7 @@ impl Store {
                 let occupant = self.occupant(session, OP, name, &before, give_up).await;
                 let mut contention = match occupant.or_error(OP)? {
                     Occupant::Nobody => return Ok(Tried::Freed),
-                    occupant => occupant.contention(),
+                    occupant => occupant.contention(request.mode),
                 };
                 contention.ahead = Some(ahead);
                 Ok(Tried::Held(contention))

@@ -107,16 +107,16 @@ fn is_held_around_us(name: &LeaseName, seen: &Contention) -> bool {
     })
 }
 
-/// Who holds a name, since when, and for how long at most: the end of a sentence.
+/// What is in the way, such as who holds the name, since when and for how long: the end of a sentence.
 pub(crate) fn held_by(seen: &Contention) -> String {
     if seen.is_sealed {
         return "not granted while the store is sealed for the last step of a migration".to_owned();
     }
-    if seen.limit == Some(0) {
-        return "paused by `leasehold limit`".to_owned();
+    // `remaining` would be that of a queue entry, or of just one permit.
+    if let Some(cause) = seen.limit_or_waiter() {
+        return cause;
     }
     let mut text = match &seen.holder {
-        None if seen.limit.is_some() => "short of free permits".to_owned(),
         None => "reserved by a queued waiter, a minimum hold, a lock delay or a forced release".to_owned(),
         Some(holder) => {
             let label = match holder.info.label() {

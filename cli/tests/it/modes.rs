@@ -33,6 +33,20 @@ fn a_refusal_names_the_waiter_for_whom_a_free_permit_is_kept() {
 }
 
 #[test]
+fn a_refusal_names_a_waiting_writer_and_not_the_time_of_its_entry() {
+    let bench = Bench::new();
+    let holder = bench.start(&["--shared", "--ttl=1h", "j", "sh", "-c", HOLD, "a"]);
+    bench.written("a");
+    let writer = bench.start(&["j", "true"]);
+    let refusal = |mode| Some(bench.ran(&["run", "-n", mode, "j", "true"])).filter(|ran| ran.code == 75);
+    let said = eventually(SOON, "a reader is refused", || refusal("--shared")).stderr;
+    assert!(said.contains("a waiting writer") && !said.contains("at most"), "{said}");
+    let said = refusal("-x").expect("refused").stderr;
+    assert!(said.contains("held by readers") && said.contains("at most unless renewed"), "{said}");
+    stop(&bench, [holder, writer]);
+}
+
+#[test]
 fn a_limit_admits_that_many_runs_and_rejects_another_limit() {
     let bench = Bench::new();
     let holders = ["a", "b"].map(|file| bench.start(&["-n", "--limit", "2", "j", "sh", "-c", HOLD, file]));

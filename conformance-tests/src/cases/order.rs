@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold_core::{LeaseBackend, LeaseName, Order, Wait};
+use leasehold_core::{Attempt, LeaseBackend, LeaseName, Order, Wait};
 use tokio::task::JoinHandle;
 
 use super::SOON;
@@ -105,6 +105,14 @@ pub(crate) async fn a_try_does_not_pass_a_waiter(bench: Bench) -> Result<(), Fai
         is_refused || !is_queued,
         "expected a refusal while a waiter is queued, but a newcomer was granted the name"
     );
+    if is_queued && bench.is_built_in() {
+        let newcomer = a.attempt(&a.request(&name, a.long_ttl())).await?;
+        // A store that hands the name over shows the waiter as its holder.
+        check!(
+            matches!(&newcomer, Attempt::Held(seen) if seen.is_reserved_for_waiter || seen.holder.is_some()),
+            "expected a refusal that names the waiter, got {newcomer:?}"
+        );
+    }
     let grant = b.granted(&request).await?;
     drop(waiter);
     b.release(&grant.claim()).await?;

@@ -123,6 +123,9 @@ pub(crate) async fn later_caller_does_not_pass_a_waiter(bench: Bench) -> Result<
     for _ in 0..12 {
         let later = answered(one.try_acquire().await)?;
         check!(matches!(later, Err(Error::Held { .. })), "expected `Held` behind a waiter, got {later:?}");
+        let is_named =
+            later.as_ref().is_err_and(|held| held.to_string().contains("at its limit of 2, counting"));
+        check!(is_named || !bench.is_built_in(), "expected a refusal that names the waiter, got {later:?}");
     }
     held.complete().await?;
     let both = joined(&bench, "the waiter gets both permits", waiting).await??;

@@ -130,6 +130,13 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
         other => other.map(|()| None).map_err(Failed::from),
     };
     bench.until("new readers are refused", SOON, is_refused).await?;
+    if bench.is_built_in() {
+        let names_writer = async || match bench.flowing(reader.try_run(async |_| ())).await {
+            Err(held @ Error::Held { .. }) => Ok(held.to_string().contains("a waiting writer").then_some(())),
+            other => other.map(|()| None).map_err(Failed::from),
+        };
+        bench.until("a refusal names the waiting writer", SOON, names_writer).await?;
+    }
 
     // A reader whose first attempt is still in flight may take the name once it is free, before a polling writer
     // does. Only a reader that has been refused is behind the writer.

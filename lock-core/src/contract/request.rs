@@ -167,7 +167,8 @@ pub struct Contention {
     /// The current holder. `None` if the name is kept without a holder (`min_hold`, `lock_delay`), or was
     /// freed while the store read it.
     pub holder: Option<HolderView>,
-    /// How long until the name is free if it is not renewed; `None` if the store does not know.
+    /// How long until the name is free if it is not renewed; `None` if the store does not know. Behind a waiter, it can
+    /// be the time that is left of that waiter's queue entry.
     pub remaining: Option<Duration>,
     /// The number of waiters ahead of this owner, if the store has a queue.
     pub ahead: Option<u64>,
@@ -182,6 +183,8 @@ pub struct Contention {
     pub limit: Option<u32>,
     /// For a shared request: an earlier waiter conflicts with it, whoever holds the name.
     pub is_behind_writer: bool,
+    /// For an exclusive request: the name is free, but an earlier waiter is next. It only affects messages.
+    pub is_reserved_for_waiter: bool,
     /// For permits: the most that one earlier waiter needs.
     pub largest_ahead: u32,
     /// For permits: the stored limit differs from [`AcquireRequest::limit_record`].

@@ -318,17 +318,11 @@ impl Wrapper<'_> {
 
     pub(super) fn not_acquired(&self, error: Error) -> Failure {
         match error {
-            Error::Held { waited, seen, .. } => {
-                let why = match self.args.mode.limit.filter(|_| seen.limit != Some(0)) {
-                    Some(limit) if seen.largest_ahead > 1 => format!(
-                        "at its limit of {}, counting a waiter for {} permits",
-                        seen.limit.unwrap_or(limit),
-                        seen.largest_ahead
-                    ),
-                    Some(limit) => format!("at its limit of {}", seen.limit.unwrap_or(limit)),
-                    None => held_by(&seen),
-                };
-                let why = self.excess(&seen).unwrap_or(why);
+            Error::Held { waited, mut seen, .. } => {
+                let excess = self.excess(&seen);
+                // A wait can end before its first refusal.
+                seen.limit = seen.limit.or(self.args.mode.limit);
+                let why = excess.unwrap_or_else(|| held_by(&seen));
                 self.busy(&if waited.is_zero() { why } else { format!("{why}; waited for {}", show(waited)) })
             }
             e @ (Error::Settings(_) | Error::Invalid(_)) => Failure::usage(e),

@@ -344,6 +344,7 @@ impl Reader {
                 && group.ttl >= self.least_ttl.min(request.store_ttl)
                 && group.has_room(request.store_ttl, request.lock_delay)
         };
+        let refused = |seen| Round::Ended(Attempt::Held(Contention { is_behind_writer, ..seen }));
         match group.filter(is_joinable) {
             // The client that closed it may be slow or dead.
             Some(group) if Some(group) == closed || (is_closing && !self.roster.is_open(group).await?) => {
@@ -358,8 +359,11 @@ impl Reader {
             },
             None if matches!(self.stance, Stance::Joining) => Ok(Round::Ended(Attempt::Held(seen))),
             // A taken name is attempted all the same: only then may a store announce a release, or notice an expiry.
-            None if !is_queued && is_behind_writer => Ok(Round::Ended(Attempt::Held(seen))),
-            None => self.start(request, &name).await,
+            None if !is_queued && is_behind_writer => Ok(refused(seen)),
+            None => Ok(match self.start(request, &name).await? {
+                Round::Ended(Attempt::Held(seen)) => refused(seen),
+                round => round,
+            }),
         }
     }
 

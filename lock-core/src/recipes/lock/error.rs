@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Lock, Schedule};
+use crate::kit::readers::Group;
 use crate::{
     AcquireError, BackendError, Contention, HolderInfoError, LeaseName, LeaseOver, NameError, RenewError,
     RevokeError, RunError, SettingsError, Stale, StepError, TokenError, WatchdogError,
@@ -195,8 +196,33 @@ impl Error {
 }
 
 impl Contention {
+    /// Completes the sentence "the name is …" if a limit or a waiter is in the way, and not the one holder that is shown.
+    /// Public for the CLI.
+    #[doc(hidden)]
+    pub fn limit_or_waiter(&self) -> Option<String> {
+        let is_read = |holder| Group::of(Some(holder)).is_some() || holder.is_shared;
+        Some(match (self.limit, &self.holder) {
+            _ if self.is_sealed => return None,
+            (Some(0), _) => "paused by `leasehold limit`".to_owned(),
+            (Some(limit), _) => match self.largest_ahead {
+                0 => format!("at its limit of {limit}"),
+                1 => format!("at its limit of {limit}, counting earlier waiters"),
+                count => format!("at its limit of {limit}, counting a waiter for {count} permits"),
+            },
+            (_, Some(holder)) if self.is_behind_writer && is_read(holder) => {
+                "held by readers, and a waiting writer goes before new ones".to_owned()
+            }
+            (_, None) if self.is_behind_writer => "reserved for a waiting writer".to_owned(),
+            (_, None) if self.is_reserved_for_waiter => "reserved for an earlier waiter".to_owned(),
+            _ => return None,
+        })
+    }
+
     /// Completes the sentence "the name is …".
     pub(crate) fn describe(&self) -> String {
+        if let Some(cause) = self.limit_or_waiter().filter(|_| !self.is_nested) {
+            return cause;
+        }
         match self.holder.as_ref().map(|holder| holder.info.label()) {
             _ if self.is_nested => {
                 "held by the enclosing `run` (locks are not reentrant; pass its lease on)".to_owned()

@@ -66,6 +66,7 @@ impl super::Contents {
         let mut seen = held.map(|record| readers.contention(record, now)).unwrap_or_default();
         if !readers.held_against(held, claim.owner, now).is_some_and(conflicts) {
             seen.remaining = Some(waiter?.1.since(now));
+            seen.is_reserved_for_waiter = true;
         }
         Some(Contention { is_behind_writer: waiter.is_some() && claim.mode == Mode::Shared, ..seen })
     }
