@@ -52,10 +52,10 @@ struct Cli {
     #[arg(long, global = true, value_name = "FILE", help_heading = "Global options")]
     config: Option<String>,
 
-    /// Timeout of one store operation, including retries. Each attempt gets 40% of it, at least 2s, unless the URL
-    /// sets op_timeout or connect_timeout. If given, it also limits a whole list, inspect, gc or epoch raise, and
-    /// how long run waits for an outage to end
-    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s", help_heading = "Global options")]
+    /// Upper bound of one store operation, including retries; also of a whole list, inspect, gc or epoch raise, and
+    /// of how long run waits for an outage to end. Each attempt gets 40% of it, at least 2s, unless the URL sets
+    /// op_timeout or connect_timeout. Without it, a timeout of 5s restarts with each slow answer
+    #[arg(long, global = true, value_name = "DURATION", value_parser = parse_positive, default_value = "5s", hide_default_value = true, help_heading = "Global options")]
     op_timeout: Duration,
     #[arg(skip)]
     is_timeout_given: bool,
@@ -192,9 +192,6 @@ fn dispatch(cli: Cli, behind: Option<Behind>) -> Result<Ending, Failure> {
         config::CONFIG_FLAG.get_or_init(|| file);
     }
     config::ONLY_READS.get_or_init(|| only_reads(&cli.command));
-    if cli.is_timeout_given {
-        context::connect::GIVEN_TIMEOUT.get_or_init(|| cli.op_timeout);
-    }
     let target = Target {
         store: cli.store.as_deref(),
         op_timeout: cli.op_timeout,

@@ -111,10 +111,10 @@ fn acquire(target: Target<'_>, args: &AcquireArgs, reporter: Reporter) -> Result
         reporter,
         wait: if args.no_wait { Duration::ZERO } else { args.wait.unwrap_or(Duration::MAX) },
         waits_through_outages: args.wait.is_some_and(|wait| wait > target.op_timeout),
-        is_timeout_given: target.is_timeout_given,
+        target,
         reached_at: &Mutex::default(),
     };
-    let acquiring = Acquiring { args, holder, signals, admission, op_timeout: target.op_timeout };
+    let acquiring = Acquiring { args, holder, signals, admission };
     block_on(async |watchdog| acquiring.run(&store, watchdog).await)
 }
 
@@ -127,7 +127,6 @@ struct Acquiring<'a> {
     holder: HolderInfo,
     signals: Signals,
     admission: Admission<'a>,
-    op_timeout: Duration,
 }
 
 impl Acquiring<'_> {
@@ -136,7 +135,7 @@ impl Acquiring<'_> {
         let tries_once = admission.wait.is_zero() || admission.waits_through_outages;
         let patience = if tries_once { Patience::None } else { Patience::Retry };
         let connect = async |waited| {
-            client_within(store, watchdog, self.op_timeout, patience, admission.wait.saturating_sub(waited))
+            client_within(store, watchdog, admission.target, patience, admission.wait.saturating_sub(waited))
                 .await
         };
         let client = self.unless_interrupted(admission.repeat(&mut waited, connect)).await?;
@@ -145,7 +144,7 @@ impl Acquiring<'_> {
             finish(&client, watchdog, CLEAN_UP_LIMIT).await;
             return Ok(());
         };
-        if !finish(&client, watchdog, self.op_timeout).await {
+        if !finish(&client, watchdog, admission.target.op_timeout).await {
             failure.message.push_str(&format!(
                 ". The store did not confirm the clean-up, so the name may stay taken for {}: `leasehold inspect` shows the token to release",
                 show(self.args.duration)
@@ -170,11 +169,7 @@ impl Acquiring<'_> {
             args.recording.start(client, self.holder.label()).await
         };
         let history = admission.repeat(&mut waited, prepare).await?;
-        // A longer outage is reported, and `admission` decides whether the wait continues.
-        let mut settings = Settings::new().holder(self.holder.clone()).outage_limit(self.op_timeout);
-        if !admission.is_timeout_given || admission.waits_through_outages {
-            settings = settings.outlasting_denials();
-        }
+        let settings = admission.limit_outages(Settings::new().holder(self.holder.clone()));
         let lock = client.lock(&args.name).settings(settings);
         let wait =
             async |waited| self.wait_for(lock.clone().wait(admission.wait.saturating_sub(waited))).await;

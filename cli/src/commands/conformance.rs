@@ -77,7 +77,7 @@ pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, 
     }
     let store = target.resolve()?;
     // An unreachable store fails here, with the exit code of any other command.
-    with_client(&store, target.op_timeout, async |_, _| Ok(()))?;
+    with_client(&store, target, async |_, _| Ok(()))?;
     // A path that cannot be written should fail before the run, not after it.
     write_junit(args.junit.as_deref(), "")?;
     let interruption = Interruption::watch()?;

@@ -54,7 +54,7 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
             quiet,
         );
     }
-    ask_store(&target.resolve()?, target.op_timeout, async |client, context| {
+    ask_store(&target.resolve()?, target, async |client, context| {
         let give_up = context.now() + target.op_timeout;
         let fenced = client.backend().facets().fenced.ok_or_else(|| {
             Failure::config(format_args!("{} stores do not support fences", client.profile().name))

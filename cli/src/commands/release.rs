@@ -42,11 +42,11 @@ pub(crate) fn run(target: Target<'_>, args: &ReleaseArgs) -> Result<Ending, Fail
         reporter,
         wait: limit.unwrap_or(CONNECT_LIMIT),
         waits_through_outages: true,
-        is_timeout_given: target.is_timeout_given,
+        target,
         reached_at: &Mutex::default(),
     };
     block_on(async |watchdog| {
-        let connect = async |_| client(&store, watchdog, target.op_timeout, Patience::None).await;
+        let connect = async |_| client(&store, watchdog, target, Patience::None).await;
         let client = admission.repeat(&mut Duration::default(), connect).await?;
         // A history that cannot be written must not keep the name taken.
         let history = args.recording.start(&client, &who()).await.unwrap_or_else(|failure| {

@@ -69,7 +69,7 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
     let runtime = connect::runtime()?;
     let watchdog = connect::watchdog()?;
     let (spool, reporter) = (Spool::of_job(name, token), Reporter::new(args.quiet, false, false));
-    let connect = || connect::client(&store, &watchdog, target.op_timeout, Patience::Retry);
+    let connect = || connect::client(&store, &watchdog, target, Patience::Retry);
     // The run around this step has reached the store with these permissions, so a failure is no mistake in the setup.
     let is_patient = spool.is_some() && target.store.is_none() && !target.is_timeout_given;
     let client = runtime.block_on(through_outage(is_patient, reporter, connect))?;

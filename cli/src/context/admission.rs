@@ -3,9 +3,10 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use leasehold::LeaseName;
+use leasehold::{LeaseName, Settings};
 use serde_json::json;
 
+use crate::context::connect::Target;
 use crate::context::outage::Outage;
 use crate::output::exit::Failure;
 use crate::output::report::{Reporter, Weight};
@@ -17,12 +18,20 @@ pub(crate) struct Admission<'a> {
     pub(crate) wait: Duration,
     /// Whether an outage may take the whole wait, from the first connection on.
     pub(crate) waits_through_outages: bool,
-    pub(crate) is_timeout_given: bool,
+    pub(crate) target: Target<'a>,
     /// When the store last refused or granted the name.
     pub(crate) reached_at: &'a Mutex<Option<Instant>>,
 }
 
 impl Admission<'_> {
+    /// Makes the library report an outage after the operation timeout, so that [`Admission::repeat`] decides whether the
+    /// wait continues. Only a timeout that the user gave also shortens the retries of denied requests.
+    pub(crate) fn limit_outages(&self, settings: Settings) -> Settings {
+        let settings = settings.outage_limit(self.target.op_timeout);
+        let is_strict = self.target.is_timeout_given && !self.waits_through_outages;
+        if is_strict { settings } else { settings.outlasting_denials() }
+    }
+
     /// Repeats `step` with backoff while waiting can help. `waited` is the part of the wait that such tries have used.
     pub(crate) async fn repeat<T>(
         &self,
@@ -83,7 +92,7 @@ impl Admission<'_> {
             return failure.is_outage || outage.may_be_demotion(failure);
         }
         // A plain run has no limit, so it has to report a store that is gone for good.
-        !self.is_timeout_given && self.reached_at().is_some() && outage.is_outlasted(failure)
+        !self.target.is_timeout_given && self.reached_at().is_some() && outage.is_outlasted(failure)
     }
 
     /// The store has refused or granted the name.

@@ -1,8 +1,8 @@
 //! From a chosen store to a client, within the operation timeout.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold::backend::StoreTimeouts;
@@ -37,7 +37,8 @@ pub(crate) fn watchdog() -> Result<Watchdog, Failure> {
 pub(crate) struct Target<'a> {
     pub(crate) store: Option<&'a str>,
     pub(crate) op_timeout: Duration,
-    /// Whether `op_timeout` is the user's, and not the default.
+    /// Whether `op_timeout` is the user's, and so an upper bound. The default restarts with slow answers, and yields to
+    /// the store's own timeouts.
     pub(crate) is_timeout_given: bool,
 }
 
@@ -52,18 +53,18 @@ impl Target<'_> {
         self,
         work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<T, Failure>,
     ) -> Result<T, Failure> {
-        with_client(&self.resolve()?, self.op_timeout, work)
+        with_client(&self.resolve()?, self, work)
     }
 }
 
 /// Connects to the store, runs `work` without a time limit, and closes the store.
 pub(crate) fn with_client<T>(
     store: &Store,
-    op_timeout: Duration,
+    target: Target<'_>,
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     block_on(async |watchdog| {
-        let client = client(store, watchdog, op_timeout, Patience::None).await?;
+        let client = client(store, watchdog, target, Patience::None).await?;
         let answer = work(&client, &watchdog.context()).await;
         finish(&client, watchdog, CLEAN_UP_LIMIT).await;
         answer
@@ -85,14 +86,6 @@ pub(crate) async fn finish(client: &LeaseClient, watchdog: &Watchdog, limit: Dur
     left == Some(0) && context.now() < until
 }
 
-/// The value of `--op-timeout`, if the user gave it.
-pub(crate) static GIVEN_TIMEOUT: OnceLock<Duration> = OnceLock::new();
-
-/// Whether `op_timeout` is an upper bound. Any other timeout restarts with slow answers, and yields to the store's own.
-pub(crate) fn is_given(op_timeout: Duration) -> bool {
-    GIVEN_TIMEOUT.get() == Some(&op_timeout)
-}
-
 /// What to do when nothing listens at the store's address, or the server is full. Timeouts and failed name look-ups are
 /// always retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -108,21 +101,21 @@ pub(crate) enum Patience {
 pub(crate) async fn client(
     store: &Store,
     watchdog: &Watchdog,
-    op_timeout: Duration,
+    target: Target<'_>,
     patience: Patience,
 ) -> Result<LeaseClient, Failure> {
-    client_within(store, watchdog, op_timeout, patience, Duration::ZERO).await
+    client_within(store, watchdog, target, patience, Duration::ZERO).await
 }
 
 /// As [`client`], for a command that has `wait` left. A store that keeps answering may take that long despite `--op-timeout`.
 pub(crate) async fn client_within(
     store: &Store,
     watchdog: &Watchdog,
-    op_timeout: Duration,
+    target: Target<'_>,
     patience: Patience,
     wait: Duration,
 ) -> Result<LeaseClient, Failure> {
-    match open(store, watchdog, op_timeout, patience, wait).await {
+    match open(store, watchdog, target, patience, wait).await {
         Ok(Ok(client)) => Ok(client),
         // Credentials that have never worked are a mistake, not an outage.
         Ok(Err(ConnectError::Backend(e))) => Err(Failure {
@@ -138,11 +131,12 @@ pub(crate) async fn client_within(
 pub(crate) async fn open(
     store: &Store,
     watchdog: &Watchdog,
-    op_timeout: Duration,
+    target: Target<'_>,
     patience: Patience,
     wait: Duration,
 ) -> Result<Result<LeaseClient, ConnectError>, Duration> {
-    let (reported, is_given, mut last) = (Arc::<StoreTimeouts>::default(), is_given(op_timeout), None);
+    let Target { op_timeout, is_timeout_given: is_given, .. } = target;
+    let (reported, mut last) = (Arc::<StoreTimeouts>::default(), None);
     let registry = registry().clone().reporting_to(Arc::clone(&reported));
     let registry = if only_reads() { registry.for_reading(warn_absent) } else { registry };
     let limit = || if is_given { op_timeout } else { op_timeout.max(reported.connect()) };

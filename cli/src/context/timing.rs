@@ -5,7 +5,7 @@ use std::time::Duration;
 use leasehold::{BackendContext, LeaseClient, LeaseName};
 
 use crate::context::config::Store;
-use crate::context::connect::{Target, is_given, with_client};
+use crate::context::connect::{Target, with_client};
 use crate::output::duration::show;
 use crate::output::exit::{Ending, Exit, Failure};
 
@@ -19,19 +19,19 @@ pub(crate) fn ask(
     target: Target<'_>,
     work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
-    ask_store(&target.resolve()?, target.op_timeout, async |client, _| work(client).await)
+    ask_store(&target.resolve()?, target, async |client, _| work(client).await)
 }
 
 /// Runs a command of a few requests, and fails if one takes longer than the operation timeout. An explicit `--op-timeout`
 /// limits all of them together.
 pub(crate) fn ask_store(
     store: &Store,
-    op_timeout: Duration,
+    target: Target<'_>,
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
-    with_client(store, op_timeout, async |client, context| {
+    with_client(store, target, async |client, context| {
         let (op_timeout, work) = (client.operation_timeout(), work(client, context));
-        let ended = match is_given(op_timeout) {
+        let ended = match target.is_timeout_given {
             true => context.timeout(op_timeout, work).await,
             false => context.request_timeout(op_timeout, work).await,
         };
@@ -51,10 +51,10 @@ pub(crate) fn scan(
 /// `--op-timeout` limits the whole command.
 pub(crate) fn scan_store(
     store: &Store,
-    Target { op_timeout, is_timeout_given, .. }: Target<'_>,
+    target @ Target { op_timeout, is_timeout_given, .. }: Target<'_>,
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
-    with_client(store, op_timeout, async |client, context| {
+    with_client(store, target, async |client, context| {
         let work = work(client, context);
         if is_timeout_given {
             return context.timeout(op_timeout, work).await.ok_or_else(|| {

@@ -86,7 +86,7 @@ fn told(failure: Failure, reporter: Reporter) -> Ending {
 }
 
 fn run_or_fail(
-    Target { store, op_timeout, is_timeout_given }: Target<'_>,
+    target: Target<'_>,
     args: RunArgs,
     reporter: Reporter,
     behind: Option<Behind>,
@@ -105,16 +105,17 @@ fn run_or_fail(
     process::proc::Proc::open().map_err(|e| Failure::new(Exit::Internal, e))?;
     let plan = StopPlan::new(args.ttl, args.max_hold, args.kill_after, args.signal, args.on_lost)?;
     elect::check(&args)?;
-    let settings = acquire::settings(&args, op_timeout)?;
+    let settings = acquire::settings(&args)?;
     // With the weight of an error, since cron jobs run with -q.
-    let store = crate::context::config::Surroundings::of_process().store_or_warn(store, |warning| {
-        reporter.say(
-            Weight::Error,
-            "local_store",
-            json!({ "message": warning }),
-            format_args!("warning: {warning}"),
-        );
-    })?;
+    let store =
+        crate::context::config::Surroundings::of_process().store_or_warn(target.store, |warning| {
+            reporter.say(
+                Weight::Error,
+                "local_store",
+                json!({ "message": warning }),
+                format_args!("warning: {warning}"),
+            );
+        })?;
     if let Some(warning) = crate::output::usage::name_warning(&args.name) {
         reporter.warn("odd_name", json!({ "message": warning }), &warning);
     }
@@ -142,8 +143,7 @@ fn run_or_fail(
             progress,
             observers,
             systemd,
-            op_timeout,
-            is_timeout_given,
+            target,
             reached_at: std::sync::Mutex::default(),
             period,
         };

@@ -77,7 +77,7 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
     };
     report.store = Some(store.url.to_string());
     block_on(async |watchdog| {
-        match connected(&store, watchdog, target.op_timeout).await {
+        match connected(&store, watchdog, target).await {
             Ok(client) => {
                 report.look(&client, watchdog, target.op_timeout, args.ttl).await;
                 let mut clients = vec![client];
@@ -89,7 +89,7 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
                         .any(|finding| NEARLY_FULL.contains(&finding.diagnosis.id))
                     {
                         true => Some("the server has few connections left".to_owned()),
-                        false => add_rivals(&mut clients, &store, watchdog, target.op_timeout)
+                        false => add_rivals(&mut clients, &store, watchdog, target)
                             .await
                             .err()
                             .map(|finding| finding.detail),
@@ -116,8 +116,8 @@ pub(crate) fn run(target: Target<'_>, args: &DoctorArgs) -> Result<Ending, Failu
     report.told(args)
 }
 
-async fn connected(store: &Store, watchdog: &Watchdog, op_timeout: Duration) -> Result<LeaseClient, Finding> {
-    match open(store, watchdog, op_timeout, Patience::None, Duration::ZERO).await {
+async fn connected(store: &Store, watchdog: &Watchdog, target: Target<'_>) -> Result<LeaseClient, Finding> {
+    match open(store, watchdog, target, Patience::None, Duration::ZERO).await {
         Ok(Ok(client)) => Ok(client),
         Ok(Err(error)) => Err(refused(&error)),
         Err(limit) => Err(silent("connect", limit)),
@@ -129,13 +129,13 @@ async fn add_rivals(
     clients: &mut Vec<LeaseClient>,
     store: &Store,
     watchdog: &Watchdog,
-    op_timeout: Duration,
+    target: Target<'_>,
 ) -> Result<(), Finding> {
     while clients.len() < race::CLIENTS {
         let rival = match store.url.scheme() {
             // Another connection could be another store.
             "memory" => LeaseClient::with_backend(Arc::clone(clients[0].backend()), watchdog),
-            _ => connected(store, watchdog, op_timeout).await?,
+            _ => connected(store, watchdog, target).await?,
         };
         clients.push(rival);
     }

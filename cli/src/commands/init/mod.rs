@@ -36,7 +36,7 @@ pub(crate) fn run(target: Target<'_>, args: &InitArgs) -> Result<Ending, Failure
         // Making the tables is what was asked for, whatever the URL allows other commands.
         store.url = store.url.with_param("schema", "auto");
     }
-    ask_store(&store, target.op_timeout, async |client, context| {
+    ask_store(&store, target, async |client, context| {
         admin(client)?.prepare().await?;
         print(format!("The {} store is ready.\n", client.profile().name))?;
         pin::print_pinned_url(&store, context).await

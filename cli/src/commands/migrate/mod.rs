@@ -42,7 +42,7 @@ pub(crate) fn run(target: Target<'_>, args: &MigrateArgs) -> Result<Ending, Fail
         );
     }
     block_on(async |watchdog| {
-        let clients = stores.connect(job, watchdog, target.op_timeout).await?;
+        let clients = stores.connect(job, watchdog, target).await?;
         let answer = act(args, job, &stores, &clients, watchdog.context()).await;
         for client in clients.iter().flatten() {
             crate::context::connect::finish(client, watchdog, crate::context::connect::CLEAN_UP_LIMIT).await;

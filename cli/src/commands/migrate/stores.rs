@@ -1,14 +1,13 @@
 //! Which two stores a `leasehold migrate` command is about, and connecting to them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use leasehold::migrate::Goal;
 use leasehold::{LeaseClient, MemoryBackend, MigrationUrl, Watchdog};
 
 use super::args::{Job, MigrateArgs};
 use crate::context::config::{Store, Surroundings};
-use crate::context::connect::Patience;
+use crate::context::connect::{Patience, Target};
 use crate::output::exit::{Exit, Failure};
 use crate::output::report::write_line;
 
@@ -68,12 +67,11 @@ impl Stores {
         &self,
         job: Job,
         watchdog: &Watchdog,
-        op_timeout: Duration,
+        target: Target<'_>,
     ) -> Result<[Option<LeaseClient>; 2], Failure> {
         let client = async |side: &str, store: &Store, may_create: bool| {
             let store = if may_create { store.clone() } else { store.clone().existing() };
-            let connected =
-                crate::context::connect::client(&store, watchdog, op_timeout, Patience::None).await;
+            let connected = crate::context::connect::client(&store, watchdog, target, Patience::None).await;
             connected.map_err(|failure| {
                 Failure::new(failure.ending, format_args!("{side} store {}", failure.message))
             })

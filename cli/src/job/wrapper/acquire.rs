@@ -12,7 +12,7 @@ use super::Wrapper;
 use super::behind::FrontSays;
 use super::systemd::Phase;
 use crate::context::config::Store;
-use crate::context::connect::{Patience, client_within, is_given};
+use crate::context::connect::{Patience, client_within};
 use crate::job::args::RunArgs;
 use crate::job::process::{signals, tree};
 use crate::output::duration::show;
@@ -24,16 +24,11 @@ use crate::output::report::{Weight, held_by};
 const LATE_GRANTS_MAX: u32 = 3;
 
 /// The lease's settings, as the command line has them.
-pub(crate) fn settings(args: &RunArgs, op_timeout: Duration) -> Result<Settings, Failure> {
+pub(crate) fn settings(args: &RunArgs) -> Result<Settings, Failure> {
     let owner = args.owner.clone().unwrap_or_else(crate::output::show::who);
     let info = HolderInfo::new(owner, crate::output::show::with_place(&args.meta)).map_err(Failure::usage)?;
     let mut settings =
         Settings::new().ttl(args.ttl).min_hold(args.min_hold).lock_delay(args.lock_delay).holder(info);
-    // A longer outage is reported, and `when_admitted` decides whether the wait continues.
-    settings = settings.outage_limit(op_timeout);
-    if !is_given(op_timeout) || super::admit::waits_through_outages(args, op_timeout) {
-        settings = settings.outlasting_denials();
-    }
     if let Some(every) = super::progress::limit(args) {
         settings = settings.progress_every(every);
     }
@@ -61,13 +56,13 @@ impl Wrapper<'_> {
         };
         let connecting = async {
             let left = self.wait().saturating_sub(waited);
-            let client = client_within(store, watchdog, self.op_timeout, patience, left).await?;
+            let client = client_within(store, watchdog, self.target, patience, left).await?;
             for found in client.backend().facets().examine.iter().flat_map(|store| store.found_at_connect()) {
                 let fields = json!({ "lease": self.args.name.as_str(), "message": found.detail });
                 self.reporter.warn("warning", fields, &found.detail);
             }
             // A store that is silent now is told by the acquire, which has its own patience.
-            watchdog.context().timeout(self.op_timeout / 4, client.handshake()).await;
+            watchdog.context().timeout(self.target.op_timeout / 4, client.handshake()).await;
             Ok(client)
         };
         let connected = self.unless_interrupted(connecting).await;

@@ -5,13 +5,7 @@ use std::time::Duration;
 use super::Wrapper;
 use super::systemd::Phase;
 use crate::context::admission::Admission;
-use crate::job::args::RunArgs;
 use crate::output::exit::Failure;
-
-/// Whether an outage may take the whole wait, from the first connection on.
-pub(super) fn waits_through_outages(args: &RunArgs, op_timeout: Duration) -> bool {
-    args.is_election || args.wait.is_some_and(|wait| wait > op_timeout)
-}
 
 impl Wrapper<'_> {
     /// Repeats `step` with backoff while waiting can help. `waited` is the part of `--wait` that such tries have used.
@@ -27,8 +21,9 @@ impl Wrapper<'_> {
         self.admission().repeat_pausing(waited, step, pause).await
     }
 
+    /// Whether an outage may take the whole wait, from the first connection on.
     pub(super) fn waits_through_outages(&self) -> bool {
-        waits_through_outages(self.args, self.op_timeout)
+        self.args.is_election || self.args.wait.is_some_and(|wait| wait > self.target.op_timeout)
     }
 
     /// The store has refused or granted the name.
@@ -36,13 +31,13 @@ impl Wrapper<'_> {
         self.admission().note_response();
     }
 
-    fn admission(&self) -> Admission<'_> {
+    pub(super) fn admission(&self) -> Admission<'_> {
         Admission {
             name: &self.args.name,
             reporter: self.reporter,
             wait: self.wait(),
             waits_through_outages: self.waits_through_outages(),
-            is_timeout_given: self.is_timeout_given,
+            target: self.target,
             reached_at: &self.reached_at,
         }
     }

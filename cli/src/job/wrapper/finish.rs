@@ -126,10 +126,10 @@ impl Wrapper<'_> {
     ) -> Result<(), E> {
         let given_up = async {
             // Never before one TTL, because a repeated job costs more than a late exit.
-            let timeout = tokio::time::sleep(self.op_timeout.max(self.args.ttl));
+            let timeout = tokio::time::sleep(self.target.op_timeout.max(self.args.ttl));
             tokio::select! {
                 () = self.told_to_stop() => {}
-                () = timeout, if self.is_timeout_given => {}
+                () = timeout, if self.target.is_timeout_given => {}
             }
             // That error may be older than the store's return.
             client.failing_record().await;
@@ -147,8 +147,8 @@ impl Wrapper<'_> {
     pub(super) async fn close(&self, client: &LeaseClient, watchdog: &Watchdog) -> bool {
         let spent = outage::awaited(client).map(|write| write.waited).max().unwrap_or_default();
         // A long wait inside another run would cost that run its lease, although its work has finished.
-        let is_brief = self.is_timeout_given || std::env::var_os("LEASEHOLD_HELD").is_some();
-        let limit = if is_brief { self.op_timeout.saturating_sub(spent) } else { Duration::MAX };
+        let is_brief = self.target.is_timeout_given || std::env::var_os("LEASEHOLD_HELD").is_some();
+        let limit = if is_brief { self.target.op_timeout.saturating_sub(spent) } else { Duration::MAX };
         let flushed = tokio::select! {
             biased;
             () = self.told_to_stop() => None,

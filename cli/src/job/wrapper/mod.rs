@@ -53,7 +53,7 @@ impl Wrapper<'_> {
         if self.args.metrics_election {
             leasehold::metrics::election(&self.args.name);
         }
-        let ending = self.run_watched(&watchdog, store, settings).await;
+        let ending = self.run_watched(&watchdog, store, self.admission().limit_outages(settings)).await;
         if let Some(Err(e)) = figures.map(|figures| figures.write()) {
             self.reporter.warn(
                 "metrics",

@@ -117,7 +117,7 @@ impl Wrapper<'_> {
     pub(super) async fn check_period(&self, is_under_lease: bool) -> Result<(), Failure> {
         let Some((job, period)) = self.period.get() else { return Ok(()) };
         let (name, option) = (&self.args.name, option(&period.schedule));
-        let give_up = Instant::now() + self.op_timeout.min(self.wait());
+        let give_up = Instant::now() + self.target.op_timeout.min(self.wait());
         let reading = async {
             loop {
                 match job.status().await {

@@ -1,12 +1,13 @@
 //! The state of one run. The other files of this folder add its methods.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use super::behind::{FrontHandle, FrontSays};
 use super::parent::Parent;
 use super::plan::StopPlan;
 use super::progress::Progress;
 use super::systemd::Systemd;
+use crate::context::connect::Target;
 use crate::job::args::RunArgs;
 use crate::job::observe::Observers;
 use crate::job::process::caller::Caller;
@@ -43,9 +44,7 @@ pub(in crate::job) struct Wrapper<'a> {
     pub(in crate::job) progress: Progress,
     pub(in crate::job) observers: Observers,
     pub(in crate::job) systemd: Systemd,
-    pub(in crate::job) op_timeout: Duration,
-    /// Whether `op_timeout` is the user's, and so also limits the waits for an outage to end.
-    pub(in crate::job) is_timeout_given: bool,
+    pub(in crate::job) target: Target<'a>,
     /// When the store last refused or granted the name.
     pub(in crate::job) reached_at: std::sync::Mutex<Option<Instant>>,
     /// The job and period of `--once-per` or `--once-for`.
