@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::{BackendContext, ErrorKind, Inspection, LeaseClient, LeaseName, Page};
+use leasehold::{BackendContext, ErrorKind, Holder, Holders, Inspection, LeaseClient, LeaseName, Page};
 use serde_json::Value;
 
 use crate::context::admin::admin;
@@ -54,6 +54,30 @@ async fn taken(client: &LeaseClient, prefix: &str) -> Result<(Vec<Inspection>, O
     }
 }
 
+/// The native readers that a prefix such as `NAME#reader-` selects. The store has them under `NAME`.
+async fn readers_by_prefix(client: &LeaseClient, prefix: &str) -> Result<Option<Holders>, Failure> {
+    let parts = prefix
+        .rsplit_once('#')
+        .filter(|(_, rest)| rest.starts_with("reader-") || "reader-".starts_with(rest));
+    let Some(Ok(name)) = parts.map(|(name, _)| LeaseName::new(name)) else { return Ok(None) };
+    let stored = client.inspect(&name).await?;
+    let Some(mut seen) = client.holders_among(prefix, vec![stored]).await?.pop() else { return Ok(None) };
+    seen.holders.retain(|holder| holder.lease.as_str().starts_with(prefix));
+    Ok(Some(seen).filter(|seen| !seen.holders.is_empty()))
+}
+
+/// The entry `NAME#reader-K` of a native reader, as it would be if that lease were stored.
+fn reader_json(seen: &Holders, reader: &Holder) -> Option<Value> {
+    let stored = seen.lease(&reader.name).filter(|_| reader.view.is_shared && reader.lease != reader.name)?;
+    let mut lease = Inspection::free(reader.lease.clone());
+    lease.holders.push(reader.view.clone());
+    lease.free_in = reader.view.remaining.or(stored.free_in);
+    // Waiters queue for the name.
+    lease.waiting = stored.waiting.map(|_| 0);
+    lease.token_floor = stored.token_floor;
+    Some(resolved_json(&lease, seen, |holder| holder.lease == reader.lease))
+}
+
 /// Shows what can be read, and then fails if that was not all.
 async fn list(client: &LeaseClient, context: &BackendContext, args: &ListArgs) -> Result<Ending, Failure> {
     let (found, trouble) = with_progress(context, LISTING, taken(client, &args.prefix)).await?;
@@ -73,8 +97,13 @@ async fn list(client: &LeaseClient, context: &BackendContext, args: &ListArgs) -
         trouble.push(format!("{more} more names cannot be read"));
     }
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    let resolved =
+    let mut resolved =
         with_progress(context, "reading holders", client.holders_among(&args.prefix, found.clone())).await?;
+    if let Some(readers) = readers_by_prefix(client, &args.prefix).await?
+        && let Err(at) = resolved.binary_search_by(|seen| seen.name.cmp(&readers.name))
+    {
+        resolved.insert(at, readers);
+    }
     let entry = |lease: &Inspection| {
         let under = |name: &LeaseName| {
             let seen = &resolved[resolved.binary_search_by(|seen| seen.name.cmp(name)).ok()?];
@@ -88,7 +117,14 @@ async fn list(client: &LeaseClient, context: &BackendContext, args: &ListArgs) -
             .unwrap_or_else(|| resolved_json(lease, &lease.clone().into(), |_| false))
     };
     let shown = match args.output {
-        Output::Json => print(to_json_text(&found.iter().map(entry).collect::<Value>())),
+        Output::Json => {
+            let readers = resolved
+                .iter()
+                .flat_map(|seen| seen.holders.iter().filter_map(move |one| reader_json(seen, one)));
+            let mut entries: Vec<Value> = found.iter().map(entry).chain(readers).collect();
+            entries.sort_by(|a, b| a["name"].as_str().cmp(&b["name"].as_str()));
+            print(to_json_text(&entries.into()))
+        }
         Output::Table => print(table(&resolved, Columns::Usual)),
         Output::Wide => print(table(&resolved, Columns::Wide)),
     }?;

@@ -90,6 +90,22 @@ fn revoke_asks_one_holder_by_its_fingerprint() {
 }
 
 #[test]
+fn list_has_an_entry_for_each_reader() {
+    let bench = Bench::new();
+    let _readers = ["a", "b"].map(|label| hold(&bench, label, &["--shared"], ""));
+    let list = |prefix: &str| json(&bench, &["list", prefix]).as_array().expect("a list").clone();
+    let (all, counts) =
+        (list("j"), ["j", "j#", "j#reader-", "j#permit-", "k#"].map(|prefix| list(prefix).len()));
+    assert_eq!(counts, [3, 2, 2, 0, 0]);
+    for reader in [0, 1].map(|at| &all[0]["held_by"][at]) {
+        let entry = all.iter().find(|entry| entry["name"] == reader["lease"]).expect("its entry");
+        assert_eq!(entry["held_by"], serde_json::json!([reader]));
+        assert!(entry["given_name"] == "j" && entry["holders"][0]["label"] == reader["label"], "{entry}");
+        assert_eq!(list(entry["name"].as_str().expect("a name"))[0]["name"], entry["name"]);
+    }
+}
+
+#[test]
 fn a_readers_lease_reaches_that_reader_alone() {
     let bench = Bench::new();
     let flags = ["--shared", "--ttl=6s", "--on-revoke=stop"];

@@ -70,7 +70,7 @@ impl Run<'_> {
             "pid" if number.is_some() => "<other process>",
             "token" | "token_floor" if number.is_some() && text != token => "<other token>",
             "owner" | "fingerprint" if text.len() == owner.len() && text != owner => "<other owner>",
-            "lease" if text.contains("#reader-") => {
+            "lease" | "name" if text.contains("#reader-") => {
                 return text.trim_end_matches(|c: char| c.is_ascii_digit()).replace(self.prefix, "<prefix>");
             }
             _ if humantime::parse_rfc3339(text).is_ok_and(is_recent) => "<during the run>",

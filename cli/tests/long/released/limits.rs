@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use super::Client;
 use super::primitives::{end, serves_in_order};
+use super::{Client, LABEL, WITH_NATIVE_MODES};
 
 pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     follows_an_operators_limit(first, second, &format!("{prefix}/throttled"));
@@ -41,10 +41,17 @@ fn follows_an_operators_limit(first: &Client<'_>, second: &Client<'_>, name: &st
 }
 
 fn counts_several_permits(first: &Client<'_>, second: &Client<'_>, name: &str) {
-    let holder = first.start(&["--limit", "3", "--permits", "2"], name);
+    let holder = first.start(&["--limit", "3", "--permits", "2", "--owner", LABEL], name);
     holder.token();
     let held_by = second.json(&["inspect", name, "-o", "json"])["held_by"].take();
     assert!(held_by[0]["permit_count"] == 2 && held_by[1].is_null(), "{held_by}");
+    // That release wrote neither on a holder's further permits.
+    if first.version != WITH_NATIVE_MODES {
+        let listed = second.json(&["list", name, "-o", "json"]);
+        let [lowest, further] = [0, 1].map(|at| &listed[at]["holders"][0]);
+        assert_eq!([&lowest["label"], &further["label"]], [LABEL; 2], "{listed}");
+        assert_eq!(further["meta"]["leasehold.with"], lowest["fingerprint"], "{listed}");
+    }
     for (code, permits) in [(75, "2"), (0, "1")] {
         second.exits(code, &["run", "-n", "--limit", "3", "--permits", permits, name, "true"]);
     }
