@@ -4,15 +4,17 @@
 
 #![cfg(all(feature = "etcd", feature = "postgres", feature = "redis", feature = "sqlite", feature = "zk"))]
 
+mod detached;
 mod facts;
 mod jobs;
 mod limits;
 mod periods;
 mod primitives;
+mod turns;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use leasehold_testkit::etcd::EtcdServer;
@@ -147,10 +149,13 @@ fn check(commit: &str, url: &str) {
         for (name, first, second) in [("old-new", &old, &new), ("new-old", &new, &old)] {
             named().spawn_scoped(scope, move || cooperate(first, second, name)).expect("a thread");
         }
+        if old.is_at_least(WITH_NATIVE_MODES) && !matches!(old.store(), "advisory" | "redis+quorum" | "zk") {
+            detached::check(&old, &new);
+        }
         jobs::differences(&old, &new)
     });
     contend(&old, &new);
-    gets_a_turn(&old, &new);
+    turns::check(&old, &new);
     if old.is_at_least(WITH_PRIMITIVES) && url.contains("quorum:") {
         primitives::pins_a_quorum(&old, &new);
     }
@@ -478,25 +483,6 @@ fn contend(old: &Client<'_>, new: &Client<'_>) {
     let is_one_job = |run: &[u64]| run.len() == 2;
     assert!(turns.len() == 8 * RUNS && turns.is_sorted(), "jobs overlapped or a token fell: {turns:?}");
     assert!(turns.chunk_by(u64::eq).all(is_one_job), "a token was granted twice: {turns:?}");
-}
-
-/// The release knows no queue on some stores, and must not starve beside one that is never empty.
-fn gets_a_turn(old: &Client<'_>, new: &Client<'_>) {
-    let (old_has_ended, began) = (AtomicBool::new(false), boot_now());
-    let ran = std::thread::scope(|scope| {
-        for _ in 0..3 {
-            scope.spawn(|| {
-                while !old_has_ended.load(Ordering::SeqCst) && boot_now() - began < SOON {
-                    new.ok(&["run", "busy", "-c", "echo x >>busy; sleep 0.2"]);
-                }
-            });
-        }
-        new.bench.written("busy");
-        let ran = finish(&mut old.command(&["run", "-w", "50s", "busy", "true"]));
-        old_has_ended.store(true, Ordering::SeqCst);
-        (ran.code, boot_now() - began < SOON)
-    });
-    assert_eq!(ran, (0, true), "the release was granted only after the others had stopped");
 }
 
 /// The release starts a migration and holds a name in both stores; the current version finishes it.

@@ -1,0 +1,47 @@
+//! A release's caller does not starve beside current clients that never leave a name free.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use leasehold_testkit::boot_now;
+
+use super::{Client, SOON, WITH_LIMITS, finish};
+
+pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
+    // Some releases know no queue on some stores.
+    gets_a_turn("busy", (old, &[]), (new, &[]));
+    if !old.is_at_least(WITH_LIMITS) {
+        return;
+    }
+    let permits = if old.has_queue() { "--permits=2" } else { "--permits=1" };
+    gets_a_turn("busy-permits", (old, &["--limit=2", permits]), (new, &["--limit=2"]));
+    if old.has_readers() {
+        gets_a_turn("busy-readers", (old, &["--shared"]), (new, &["--shared"]));
+    }
+    if old.has_readers() && old.has_queue() {
+        gets_a_turn("busy-writers", (old, &["--shared"]), (new, &[]));
+    }
+}
+
+fn gets_a_turn(
+    name: &str,
+    (old, old_flags): (&Client<'_>, &[&str]),
+    (new, new_flags): (&Client<'_>, &[&str]),
+) {
+    let (old_has_ended, began) = (AtomicBool::new(false), boot_now());
+    let job = format!("echo x >>{name}; sleep 0.2");
+    let (ran, took) = std::thread::scope(|scope| {
+        for _ in 0..3 {
+            scope.spawn(|| {
+                while !old_has_ended.load(Ordering::SeqCst) && boot_now() - began < SOON {
+                    new.ok(&[&["run"], new_flags, &[name, "-c", &job]].concat());
+                }
+            });
+        }
+        new.bench.written(name);
+        let ran = finish(&mut old.command(&[&["run", "-w", "50s"], old_flags, &[name, "true"]].concat()));
+        old_has_ended.store(true, Ordering::SeqCst);
+        (ran, boot_now() - began)
+    });
+    assert_eq!(ran.code, 0, "{name}: {ran:?}");
+    assert!(took < SOON, "the release was granted {name} only after the others had stopped");
+}
