@@ -1,6 +1,7 @@
 //! Goal: `docs/orders.md` works in an empty project, with two instances and concurrent requests.
 
 use std::io::{BufRead, BufReader};
+use std::path::Path;
 use std::process::{Command, Stdio};
 
 use leasehold_testkit::{Port, Proc, Scratch};
@@ -17,10 +18,12 @@ fn lines(start: &str) -> String {
 #[test]
 fn the_page_builds_in_an_empty_project_and_ships_an_order_once() -> std::io::Result<()> {
     let project = Scratch::new();
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target folder");
     let shell = |script: &str| {
         let mut shell = Command::new("sh");
         shell.args(["-ec", script]).current_dir(project.path()).stdin(Stdio::null()).stdout(Stdio::piped());
-        shell.env("CARGO_TARGET_DIR", concat!(env!("CARGO_TARGET_TMPDIR"), "/orders-page"));
+        // Cargo reuses one of the workspace's crates only if the page's commands give it the same features.
+        shell.env("CARGO_TARGET_DIR", target).env("CARGO_NET_OFFLINE", "true").env("no_proxy", "127.0.0.1");
         // The tests beside this one have deadlines.
         shell.envs([("CARGO_BUILD_JOBS", "1"), ("CARGO_PROFILE_DEV_DEBUG", "0")]);
         shell
@@ -29,9 +32,12 @@ fn the_page_builds_in_an_empty_project_and_ships_an_order_once() -> std::io::Res
         shell(script).output().map(|output| assert!(output.status.success(), "{script}: {output:?}"))
     };
     must("cargo init --vcs none --name shop")?;
-    // The workspace's versions, so that a dependency's new release cannot fail this test.
-    std::fs::copy(format!("{ROOT}/Cargo.lock"), project.join("Cargo.lock"))?;
-    must(&lines("cargo add ").replace("--git <REPOSITORY_URL>", &format!("--path '{ROOT}/leasehold'")))?;
+    for line in lines("cargo add ").lines() {
+        // The workspace's versions, so that a dependency's new release cannot fail this test. Each command removes those
+        // that the project does not use yet.
+        std::fs::copy(format!("{ROOT}/Cargo.lock"), project.join("Cargo.lock"))?;
+        must(&line.replace("--git <REPOSITORY_URL>", &format!("--path '{ROOT}/leasehold'")))?;
+    }
     let program = PAGE.split_once("```rust,ignore\n").and_then(|(_, rest)| rest.split_once("\n```\n"));
     std::fs::write(project.join("src/main.rs"), program.expect("a program").0)?;
     must("nice cargo build")?;
