@@ -11,7 +11,8 @@ use serde_json::Value;
 use crate::common::{Bench, Ran};
 
 /// Runs the whole suite through a proxy that counts connections, with more threads than the budget has room for.
-fn passes_within(budget: usize, server: SocketAddr, url: impl Fn(SocketAddr) -> String) {
+/// Returns its events.
+fn passes_within(budget: usize, server: SocketAddr, url: impl Fn(SocketAddr) -> String) -> Vec<Value> {
     let (bench, proxy) = (Bench::new(), Proxy::start(server, Framing::Reads).expect("a proxy"));
     let mut program = bench.program();
     program.envs(std::env::vars_os().filter(|(name, _)| name == "LEASEHOLD_TEST_SEED"));
@@ -30,10 +31,12 @@ fn passes_within(budget: usize, server: SocketAddr, url: impl Fn(SocketAddr) -> 
     assert_eq!((ran.code, failed.as_slice()), (0, &[][..]));
     assert!(exit["passed"].as_u64() > Some(120), "{exit}");
     assert!((8..=budget).contains(&peak), "{peak} connections");
+    said
 }
 
 #[cfg(feature = "zk")]
 #[test]
+#[ignore = "`cargo xtask test setups`"]
 fn zookeeper() {
     let server = leasehold_testkit::zk::ZkOptions::stock().start().expect("apt-get install zookeeper");
     passes_within(56, server.addr(), |addr| format!("zk://{addr}/app"));
@@ -48,25 +51,57 @@ fn postgres(mode: &str, budget: usize) {
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "`cargo xtask test setups`"]
 fn postgres_advisory() {
     postgres("advisory", 80);
 }
 
 #[cfg(feature = "postgres")]
 #[test]
+#[ignore = "`cargo xtask test setups`"]
 fn postgres_rows() {
     postgres("rows", 56);
 }
 
+/// The suite also leaves every key of the server's other users as it was.
 #[cfg(feature = "redis")]
 #[test]
 fn redis() {
     let server = leasehold_testkit::redis::RedisServer::plain().expect("apt-get install redis-server");
-    passes_within(56, server.addr(), |addr| format!("redis://{addr}"));
+    let (bench, url) = (Bench::new(), server.url());
+    let dumped_without = |prefix: &str| -> std::collections::BTreeMap<String, String> {
+        let keys = server.must(["KEYS", "*"]);
+        let keys = keys.items().iter().filter_map(|key| key.text()).filter(|key| !key.contains(prefix));
+        keys.map(|key| (key.clone(), format!("{:?}", server.must(["DUMP", &key])))).collect()
+    };
+    // Kept names, another namespace, a fence, and keys of other programs.
+    let elsewhere = format!("{url}?namespace=other");
+    for (url, name) in [(&url, "theirs"), (&url, "conformance-0123456789ab/x"), (&elsewhere, "theirs")] {
+        assert_eq!(bench.ran(&["run", "--store", url, "--min-hold", "1h", name, "true"]).code, 0);
+    }
+    assert_eq!(bench.ran(&["fence", "--store", &url, "theirs", "--token", "77"]).code, 0);
+    server.must(["SET", "conformance", "x"]);
+    server.must(["HSET", "lh:default:strange", "a", "b"]);
+    server.must(["SET", "lh:default:{garbage}:f", "no token"]);
+    server.must(["RPUSH", "queue", "1", "2"]);
+    let before = dumped_without("\n");
+    assert!(before.len() >= 10, "{before:?}");
+
+    let said = passes_within(56, server.addr(), |addr| format!("redis://{addr}"));
+    let store = said.iter().find(|line| line["event"] == "store").expect("it says what it judges");
+    let prefix = store["prefix"].as_str().expect("text");
+    let after = dumped_without("\n");
+    assert!(after.len() > before.len(), "it made floors of its own: the danger was there");
+    for (key, value) in &before {
+        assert_eq!(after.get(key), Some(value), "{key}");
+    }
+    // What came carries the run's prefix.
+    assert_eq!(dumped_without(prefix), before);
 }
 
 #[cfg(feature = "etcd")]
 #[test]
+#[ignore = "`cargo xtask test setups`"]
 fn etcd() {
     let server = leasehold_testkit::etcd::EtcdServer::plain().expect("apt-get install etcd-server");
     passes_within(56, server.addr(), |addr| format!("etcd://{addr}/app"));

@@ -1,7 +1,7 @@
 //! Splits test binaries into jobs: one process for each module of a merged binary, and for each deployment of a suite.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
 use leasehold_testkit::{DEPLOYMENT, LIST_DEPLOYMENTS, Tier};
@@ -72,6 +72,20 @@ pub(crate) fn deployment(program: &Program, name: &str) -> Job {
     let mut job = Job::new(format!("{}/{name}", program.name()), program.command());
     job.command.env(DEPLOYMENT, name);
     job
+}
+
+/// Skips the cases of a suite that are in none of `areas`.
+///
+/// # Errors
+/// When the suite lacks one of them.
+pub(crate) fn keep_areas(job: &mut Job, areas: &[&str]) -> Result<(), String> {
+    let cases = listed(&mut job.command_again())?;
+    let mut others: BTreeSet<&str> = cases.iter().filter_map(|case| case.rsplit('/').nth(1)).collect();
+    if let Some(area) = areas.iter().find(|area| !others.remove(**area)) {
+        return Err(format!("{} has no cases in {area}/", job.name));
+    }
+    job.command.args(others.iter().flat_map(|area| ["--skip".to_owned(), format!("/{area}/")]));
+    Ok(())
 }
 
 fn suite(mut job: Job, filter: Option<&str>) -> Result<Option<Job>, String> {

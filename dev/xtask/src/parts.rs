@@ -65,7 +65,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
     per_package(part("python", Tier::Default, 30, python::default_tier, "the Python package: ruff, mypy, and pytest on real servers")),
     per_package(part("python-full", Tier::Full, 45, python::full_tier, "the Python package under gunicorn, Celery and Django, beside Rust and CLI holders, and forked on every store; needs micromamba")),
-    per_package(part("long", Tier::Full, 60, long, "fault tests of each store, the suite over TLS, models, request counts; needs micromamba")),
+    per_package(part("long", Tier::Full, 60, long, "fault tests of each store, links and waits over TLS, models, request counts; needs micromamba")),
     part("speed", Tier::Full, 10, speed, "no waiter starves on an idle machine"),
     part("campaigns", Tier::Full, 35, campaigns, "chaos tests: 100 grants on each store while processes are killed and frozen; needs micromamba"),
     part("incidents", Tier::Full, 30, incidents, "a mixed workload with default timeouts while each store is out for 10 s and 40 s; takes a filter; needs micromamba"),
@@ -82,7 +82,7 @@ pub(crate) const PARTS: &[Part] = &[
     part("packages", Tier::Release, 45, packages, "each crate builds from its own package"),
     part("wheel", Tier::Release, 90, python::wheel, "the Python package installs from a path, from git, and as a wheel without Rust"),
     part("dist", Tier::Release, 120, dist, "the static binary passes the CLI's tests, and works in an empty root and in its image; needs rustup and micromamba"),
-    part("setups", Tier::AllSetups, 40, setups, "clusters, replicas and secured servers"),
+    part("setups", Tier::AllSetups, 55, setups, "clusters, replicas, secured servers, and the connection budget on stock servers"),
     part("versions", Tier::AllSetups, 40, versions, "the suite on the oldest and newest servers; needs micromamba, go and mvn"),
     part("failovers", Tier::AllSetups, 40, failovers, "chaos tests on each cluster while servers fail over"),
     part("partitions", Tier::AllSetups, 40, partitions, "chaos tests on each cluster while the network fails; needs root"),
@@ -198,6 +198,12 @@ fn pages(turn: &Turn<'_>) -> Result<Done, String> {
 fn long(turn: &Turn<'_>) -> Result<Done, String> {
     build_examples(turn)?;
     let mut jobs = turn.jobs(&turn.targets.up_to(Tier::Default).only(is_suite), Tier::Full)?;
+    if turn.filter.is_none() {
+        // TLS changes only how a client connects and listens. The other cases have run without it.
+        for job in jobs.iter_mut().filter(|job| job.module().ends_with("-tls")) {
+            jobs::keep_areas(job, &["config", "link", "wait"])?;
+        }
+    }
     jobs.extend(turn.jobs(&turn.targets.only(|target| target.tier() == Some(Tier::Full)), Tier::Full)?);
     // Slow unit tests are marked as ignored.
     let libraries = turn.targets.up_to(Tier::Default).only(|target| target.kind == "lib");
@@ -372,16 +378,26 @@ fn endurance(turn: &Turn<'_>) -> Result<Done, String> {
             jittered.push(jitter);
         }
     }
+    if turn.tier < Tier::AllSetups && turn.filter.is_none() {
+        jittered = third_of(jittered, &turn.journal.seed()?);
+    }
     both(turn.run(sleeping, DEPLOYMENTS.len()), turn.run(jittered, 4))
+}
+
+/// Every third job. The run's seed selects which, so a resumed run has the same ones.
+fn third_of<T>(jobs: Vec<T>, seed: &str) -> Vec<T> {
+    let first = seed.bytes().map(usize::from).sum::<usize>() % jobs.len().clamp(1, 3);
+    jobs.into_iter().skip(first).step_by(3).collect()
 }
 
 /// Two at a time, since a cluster is three servers or more. Then one table of what each deployment guarantees.
 fn setups(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = turn.jobs(&turn.targets.only(is_suite), Tier::AllSetups)?;
     let suites: Vec<String> = jobs.iter().map(|job| job.name.clone()).collect();
-    jobs.extend(turn.ignored(|module| module.starts_with("setup_"))?);
-    // ZooKeeper's TLS handshakes need both cores.
-    let (heavy, others): (Vec<Job>, Vec<Job>) = jobs.into_iter().partition(|job| job.module() == "zk-tls");
+    jobs.extend(turn.ignored(|module| module.starts_with("setup_") || module == "stock_servers")?);
+    // ZooKeeper's TLS handshakes need both cores, and so does a suite that fills its connection budget.
+    let (heavy, others): (Vec<Job>, Vec<Job>) =
+        jobs.into_iter().partition(|job| matches!(job.module(), "zk-tls" | "stock_servers"));
     let done = both(turn.run(others, 2), turn.run(heavy, 1));
     if let Some(table) = promises::table(suites.iter().map(|name| side_by_side::said_by(name))) {
         println!("\n{table}");
@@ -432,6 +448,11 @@ fn models(turn: &Turn<'_>) -> Result<Done, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn three_seeds_cover_all_jobs() {
+        assert_eq!(["9", "10", "11"].map(|seed| third_of((0..6).collect(), seed)), [[0, 3], [1, 4], [2, 5]]);
+    }
 
     #[test]
     fn the_nightly_workflow_runs_every_part() {
