@@ -16,6 +16,8 @@ use crate::releases::{failed_at, read, write};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Finished {
     pub(crate) took: Duration,
+    /// A job's processor time.
+    pub(crate) cpu: Duration,
     pub(crate) counts: Counts,
     /// A part's line in the summary.
     pub(crate) note: String,
@@ -90,14 +92,24 @@ impl Entry {
     /// `None` if the result is missing, or was cut short by the interruption.
     pub(crate) fn load(&self) -> Option<Finished> {
         let saved: Value = serde_json::from_str(&read(&self.0).ok()?).ok()?;
-        let (took, (passed, failed, ignored, skipped, flaky), note, failures) = from_value(saved).ok()?;
-        Some(Finished { took, counts: Counts { passed, failed, ignored, skipped, flaky }, note, failures })
+        let (took, cpu, (passed, failed, ignored, skipped, flaky), note, failures) =
+            from_value(saved).ok()?;
+        Some(Finished {
+            took,
+            cpu,
+            counts: Counts { passed, failed, ignored, skipped, flaky },
+            note,
+            failures,
+        })
     }
 
     pub(crate) fn save(&self, finished: &Finished) -> Result<(), String> {
-        let Finished { took, counts, note, failures } = finished;
+        let Finished { took, cpu, counts, note, failures } = finished;
         let Counts { passed, failed, ignored, skipped, flaky } = counts;
-        write(&self.0, &json!([took, [passed, failed, ignored, skipped, flaky], note, failures]).to_string())
+        write(
+            &self.0,
+            &json!([took, cpu, [passed, failed, ignored, skipped, flaky], note, failures]).to_string(),
+        )
     }
 }
 

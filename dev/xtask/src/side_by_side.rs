@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use crate::cargo::{Counts, pass_through, target_dir, with_default_signals};
 use crate::journal::{Entry, Finished};
 use crate::leftovers::Marked;
-use crate::load::Load;
+use crate::load::{CpuTime, Load};
 use crate::table;
 
 /// Between two looks at who has ended.
@@ -93,9 +93,16 @@ struct Running {
     output: PathBuf,
     began: Instant,
     child: Child,
+    cpu: CpuTime,
     must_pass_a_test: bool,
     entry: Option<Entry>,
     is_in_background: bool,
+}
+
+impl Running {
+    fn times(&self) -> String {
+        format!("{:.1} s, CPU {:.1} s", self.began.elapsed().as_secs_f64(), self.cpu.used.as_secs_f64())
+    }
 }
 
 /// Runs all, at most `at_once` at a time, and ends them when `until` comes first.
@@ -136,7 +143,7 @@ fn run_in(
     let mut running: Vec<Running> = Vec::new();
     let (mut counts, mut failures, mut times) = (Counts::default(), Vec::new(), Vec::new());
     let mut count = |name: String, finished: Finished| {
-        times.push((finished.took, name));
+        times.push((finished.took, finished.cpu, name));
         counts.add(finished.counts);
         failures.extend(finished.failures);
     };
@@ -179,6 +186,7 @@ fn run_in(
         }
         let mut still = Vec::new();
         for mut one in running {
+            one.cpu.sample();
             let Some(status) = one.child.try_wait().map_err(|e| format!("{}: {e}", one.name))? else {
                 still.push(one);
                 continue;
@@ -187,7 +195,13 @@ fn run_in(
                 Shown::Whole => show(out, &one, status)?,
                 Shown::Line => show_line(out, &one, status)?,
             };
-            let finished = Finished { took: one.began.elapsed(), counts, failures, note: String::new() };
+            let finished = Finished {
+                took: one.began.elapsed(),
+                cpu: one.cpu.used,
+                counts,
+                failures,
+                note: String::new(),
+            };
             if let Some(entry) = &one.entry {
                 entry.save(&finished)?;
             }
@@ -213,13 +227,14 @@ fn start(job: Job, folder: &Path, mark: &Marked) -> Result<Running, String> {
     let mut command = with_default_signals(command);
     mark.put_on(&mut command).stdin(Stdio::null()).stdout(file.try_clone().map_err(fail)?).stderr(file);
     let child = command.spawn().map_err(fail)?;
-    Ok(Running { name, output, began: Instant::now(), child, must_pass_a_test, entry, is_in_background })
+    let cpu = CpuTime::of(child.id());
+    Ok(Running { name, output, began: Instant::now(), child, cpu, must_pass_a_test, entry, is_in_background })
 }
 
 /// Shows what a program said; what it counted, and why it failed.
 fn show(out: &mut dyn Write, one: &Running, status: ExitStatus) -> Result<(Counts, Vec<String>), String> {
     // Whoever closed our output does not want to read it.
-    let _ = writeln!(out, "\n--- {} ({:.1} s)\n", one.name, one.began.elapsed().as_secs_f64());
+    let _ = writeln!(out, "\n--- {} ({})\n", one.name, one.times());
     judge(out, one, status)
 }
 
@@ -231,7 +246,7 @@ fn show_line(
 ) -> Result<(Counts, Vec<String>), String> {
     let (counts, failures) = judge(&mut std::io::sink(), one, status)?;
     let word = if failures.is_empty() { "ok" } else { "FAILED" };
-    let _ = writeln!(out, "{}: {word}, {:.0} s", one.name, one.began.elapsed().as_secs_f64());
+    let _ = writeln!(out, "{}: {word}, {}", one.name, one.times());
     for line in &failures {
         let _ = writeln!(out, "  {line}");
     }
@@ -252,11 +267,14 @@ fn judge(out: &mut dyn Write, one: &Running, status: ExitStatus) -> Result<(Coun
     Ok((counts, [what].into_iter().chain(lines).collect()))
 }
 
-fn show_times(out: &mut dyn Write, mut times: Vec<(Duration, String)>) {
-    times.retain(|(took, _)| *took >= LONG);
+fn show_times(out: &mut dyn Write, mut times: Vec<(Duration, Duration, String)>) {
+    times.retain(|(took, cpu, _)| *took.max(cpu) >= LONG);
     times.sort_unstable_by(|a, b| b.cmp(a));
-    let mut rows = vec![["took", "longest"].map(str::to_owned).to_vec()];
-    rows.extend(times.into_iter().map(|(took, name)| vec![format!("{} s", took.as_secs()), name]));
+    let mut rows = vec![["took", "CPU", "cores", "longest"].map(str::to_owned).to_vec()];
+    rows.extend(times.into_iter().map(|(took, cpu, name)| {
+        let cores = format!("{:.2}", cpu.div_duration_f64(took));
+        vec![format!("{} s", took.as_secs()), format!("{} s", cpu.as_secs()), cores, name]
+    }));
     if rows.len() > 1 {
         let _ = writeln!(out, "\n{}", table::format(&rows));
     }
