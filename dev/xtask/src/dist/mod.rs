@@ -1,6 +1,6 @@
 //! `cargo xtask dist`: the release archive, with a static program that has every feature, and the Python packages.
 
-mod notices;
+pub(crate) mod notices;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The licence notices of what the static program contains: crates, Rust's standard library and musl.
+//! The licence notices of what the static program and the wheel contain: crates, Rust's standard library, and the program's musl.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -25,22 +25,35 @@ its licence applies, with its authors as the copyright holders.
 /// # Errors
 /// The notice that is missing or unreadable.
 pub(super) fn write_into(folder: &Path) -> Outcome {
+    write_for(&PROGRAM, TARGET, folder)?;
+    copy(Path::new(MUSL), &folder.join("musl.txt"))
+}
+
+/// As [`write_into`], for the Python module with its default features. It uses the system's C library.
+pub(crate) fn write_for_wheel(folder: &Path) -> Outcome {
+    let target = TARGET.replace("musl", "gnu");
+    write_for(&["-p", crate::python::PACKAGE, "--locked", "--target", &target], &target, folder)
+}
+
+/// `built` has the arguments of cargo that select what is built.
+fn write_for(built: &[&str], target: &str, folder: &Path) -> Outcome {
     std::fs::create_dir_all(folder).map_err(failed_at(folder))?;
-    copy(Path::new(MUSL), &folder.join("musl.txt"))?;
     let sysroot = printed(root(), "rustc", &["--print", "sysroot"])?;
     let library = Path::new(sysroot.trim()).join("share/doc/rust/COPYRIGHT-library.html");
     copy(&library, &folder.join("rust.html"))?;
-    write(&folder.join("crates.txt"), &of_crates(&linked()?)?)
+    write(&folder.join("crates.txt"), &of_crates(&linked(built, target)?)?)
 }
 
-/// The metadata of each third-party crate in the program. `cargo metadata` alone would add those of the tests.
-fn linked() -> Result<Vec<Value>, String> {
-    let tree = Cargo::new("tree").args(PROGRAM).args(["--edges=normal,no-proc-macro", "--prefix=none"]);
+/// The metadata of each third-party crate that is linked. `cargo metadata` alone would add those of the tests.
+fn linked(built: &[&str], target: &str) -> Result<Vec<Value>, String> {
+    let tree = Cargo::new("tree")
+        .args(built.iter().copied())
+        .args(["--edges=normal,no-proc-macro", "--prefix=none"]);
     let tree = tree.output()?;
     let wanted: BTreeSet<String> =
         tree.lines().map(|line| line.split(' ').take(2).collect::<Vec<_>>().join(" ")).collect();
     let metadata = Cargo::new("metadata")
-        .args(["--format-version=1", "--locked", "--all-features", "--filter-platform", TARGET])
+        .args(["--format-version=1", "--locked", "--all-features", "--filter-platform", target])
         .output()?;
     let metadata: Value = serde_json::from_str(&metadata).map_err(|e| format!("cargo metadata: {e}"))?;
     let packages = metadata["packages"].as_array().into_iter().flatten();

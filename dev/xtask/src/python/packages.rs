@@ -8,8 +8,10 @@ use leasehold_testkit::{Scratch, Tier};
 
 use super::{Steps, Venv, builds, files_in, source};
 use crate::cargo::root;
+use crate::dist::notices;
 use crate::leftovers::Marked;
 use crate::parts::{Done, Turn};
+use crate::releases::{read, write};
 use crate::{Outcome, needs};
 
 /// manylinux2014 under its current name: glibc 2.17 or later.
@@ -28,6 +30,14 @@ assert pathlib.Path(lh.__file__).with_name("py.typed").is_file(), "py.typed is m
 installed = importlib.metadata.distribution("leasehold-lock")
 assert {"LICENSE-APACHE", "LICENSE-MIT"} <= {file.name for file in installed.files}, "a licence is missing"
 assert "import leasehold_lock" in installed.read_text("METADATA"), "the README is missing"
+"#;
+
+/// Its arguments are the wheel, and the package's name and version.
+const HAS_NOTICES: &str = r#"
+import sys, zipfile
+
+notices = zipfile.Path(sys.argv[1], f"{sys.argv[2]}.dist-info/licenses/notices/")
+assert b"pyo3 v" in (notices / "crates.txt").read_bytes() and (notices / "rust.html").is_file()
 "#;
 
 /// The part `wheel`.
@@ -65,6 +75,7 @@ pub(crate) fn distributions(folder: &Path, mark: &Marked, until: Instant) -> Res
     // With the archive's fixed times, cargo would take an earlier build for a current one.
     unpack.args(["--touch", "-xzf"]).arg(folder.join(&sdist)).current_dir(scratch.path());
     steps.run("unpack", unpack)?;
+    add_notices(&scratch.join(&stem))?;
     let mut build = tools.command("maturin");
     build.args(["build", "--zig", "--compatibility", POLICY, "--out"]).arg(folder);
     build.current_dir(scratch.join(&stem)).env("CARGO_TARGET_DIR", builds().join("manylinux"));
@@ -75,12 +86,22 @@ pub(crate) fn distributions(folder: &Path, mark: &Marked, until: Instant) -> Res
         files.iter().filter_map(|file| file.file_name()?.to_str()).find(|name| name.starts_with(&start));
     let wheel = wheel.ok_or_else(|| format!("expected a wheel named {start}…, got {files:?}"))?.to_owned();
     audit(&tools, &folder.join(&wheel))?;
+    let mut check = tools.command("python");
+    check.args(["-c", HAS_NOTICES]).arg(folder.join(&wheel)).arg(&stem);
+    steps.run("notices", check)?;
     try_out(&steps, "wheel", |venv| {
         let mut pip = venv.alone("pip");
         pip.args(["install", "--no-index"]).arg(folder.join(&wheel));
         pip
     })?;
     Ok([wheel, sdist])
+}
+
+/// Adds the third-party notices to an unpacked sdist. They are generated, and only a binary contains that code.
+fn add_notices(unpacked: &Path) -> Outcome {
+    notices::write_for_wheel(&unpacked.join("notices"))?;
+    let project = unpacked.join("pyproject.toml");
+    write(&project, &read(&project)?.replace("license-files = [", r#"license-files = ["notices/*", "#))
 }
 
 /// `auditwheel show` succeeds whichever platform it finds.
