@@ -83,7 +83,6 @@ class Block:
     def __init__(
         self, request: Request, job: _native.Job | None = None, session: _native.Session | None = None
     ):
-        self._name = request.name
         # It keeps the client until the release has begun, or the exit would not wait for that.
         self._request: Request | None = request
         self._acquire = acquiring(request, job, session)
@@ -128,7 +127,8 @@ class Block:
     def _open(self, statement: Statement | None) -> Lease:
         # A context keeps its last block, which must not keep the connection open.
         del self._acquire
-        self.lease = Lease(self._name, self.held)
+        assert self._request
+        self.lease = Lease(self._request, self.held)
         if statement:
             self.statement = weakref.ref(statement(), self.held.interrupt)
         _entered.set((*filter(open_blocks.__contains__, _entered.get()), self))

@@ -10,11 +10,11 @@ from datetime import datetime
 from functools import partial
 from typing import TYPE_CHECKING, Literal, TypedDict
 
-from . import _native
+from . import _native, _overrun
 from ._block import open_blocks
 from ._election import Election
 from ._errors import ConfigError
-from ._lease import Duration, acquired
+from ._lease import Duration, Lease, acquired
 from ._lock import Lock
 from ._once import OnceFor, OncePer, decorate
 from ._request import Name, Request
@@ -46,6 +46,8 @@ class Options(TypedDict, total=False):
     renew_every: Duration | None  # The time between renewals; a third of the TTL.
     attempt_timeout: Duration | None  # Retries a renewal that takes this long.
     retry_budget: Duration | None  # Stops retrying a renewal after this time.
+    fixed: bool | None  # Never renews the lease, which therefore ends after one TTL.
+    on_overrun: Callable[[Lease, str], object] | None  # Is told which of its limits has ended the lease.
 
 
 class Client:
@@ -84,14 +86,22 @@ class Client:
         *,
         tz: str | None = None,
         offset: Duration | None = None,
+        at: Callable[..., datetime] | None = None,
         **options: Unpack[Options],
     ) -> OncePer:
         """Decorates `work(lease, period, ...)`, so that all hosts skip it once its period is recorded.
 
         It can run again if it raises, loses its lease, or its process dies before the record is written.
+        The period is the current one, or the one that contains the time `at(...)`.
         """
-        job = _native.Job.per(period, tz, offset)
-        return partial(decorate, Request(self._session, name, options), lambda *_, **__: job, 2)
+        if at is not None and not callable(at):
+            raise ConfigError("at must be a function that takes the job's arguments and returns a datetime")
+        current = _native.Job.per(period, tz, offset)
+
+        def job(*args: object, **kwargs: object) -> _native.Job:
+            return current if at is None else current.at(at(*args, **kwargs))
+
+        return partial(decorate, Request(self._session, name, options), job, 2)
 
     def once_for(
         self,
@@ -177,4 +187,5 @@ def _release_at_exit() -> None:
     for inner in [*(client._inner for client in list(_clients)), *_discarded]:
         if inner.is_used():
             wait(partial(inner.flush, False, flush_timeout()))
+    _overrun.finish(flush_timeout())
     forward_warnings()

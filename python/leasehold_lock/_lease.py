@@ -5,7 +5,7 @@ from datetime import timedelta
 from functools import partial
 from typing import NoReturn, TypeAlias
 
-from . import _native, _stopping
+from . import _native, _overrun, _stopping
 from ._errors import ConfigError
 from ._request import Request
 from ._wait import await_call, forward_warnings, wait
@@ -22,9 +22,11 @@ _SWEEP_EVERY = 256
 class Lease:
     """A held lock. A native thread renews it, without the GIL. It is invalid in a forked child."""
 
-    def __init__(self, name: str, held: _native.Lease) -> None:
-        self.name = name
+    def __init__(self, request: Request, held: _native.Lease) -> None:
+        self.name = request.name
         self._held = held
+        if request.on_overrun is not None:
+            _overrun.watch(held, partial(request.on_overrun, self))
 
     @property
     def token(self) -> int:
@@ -86,7 +88,7 @@ class AcquiredLease(Lease):
     """A lease that belongs to no block."""
 
     def __init__(self, request: Request, held: _native.Lease) -> None:
-        super().__init__(request.name, held)
+        super().__init__(request, held)
         if len(acquired) % _SWEEP_EVERY == _SWEEP_EVERY - 1:
             for other in acquired.copy():
                 if not other.remaining():

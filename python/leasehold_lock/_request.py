@@ -1,7 +1,8 @@
 """What a lock, an election or a job asks for."""
 
+import inspect
 from collections.abc import Callable, Mapping
-from typing import TypeAlias, cast
+from typing import Any, TypeAlias, cast
 
 from . import _native
 from ._errors import ConfigError
@@ -27,6 +28,11 @@ class Request:
         self._options = _native.Options(name, keywords, is_election)
         self._keywords = keywords
         self.name = cast(str, name)
+        self.on_overrun: Any = keywords.get("on_overrun")
+        if self.on_overrun is not None and (
+            not callable(self.on_overrun) or inspect.iscoroutinefunction(self.on_overrun)
+        ):
+            raise ConfigError("on_overrun must be a function, and not async: it runs in a thread of its own")
 
     @property
     def options(self) -> _native.Options:

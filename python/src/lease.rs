@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::{Either, select};
 use futures_util::{FutureExt, TryFutureExt};
 use leasehold::{
-    BackendContext, CancellationToken, Fenced, FencedStore, LeaseClient, LeaseName, LeaseState, OncePer,
-    WriteKind,
+    BackendContext, CancellationToken, EndReason, Fenced, FencedStore, LeaseClient, LeaseName, LeaseState,
+    OncePer, WriteKind,
 };
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -216,6 +216,24 @@ impl Lease {
         Call::start(&held.context, bell, async move {
             Ok(own.context.timeout(limit, own.is_lost()).await == Some(true))
         })
+    }
+
+    /// Results in the option whose limit has ended the lease, or in `None` after any other end.
+    fn overrun(&self, bell: &Bell) -> Fallible<Call> {
+        let held = self.held.get()?;
+        let mut states = held.states.clone();
+        Call::start(&held.context, bell, async move {
+            Ok(match states.wait_for(LeaseState::is_over).await.as_deref() {
+                Ok(LeaseState::Ended(EndReason::MaxHold)) => Some("max_hold"),
+                Ok(LeaseState::Ended(EndReason::Deadline)) => Some("deadline"),
+                Ok(LeaseState::Ended(EndReason::NoProgress)) => Some("progress_every"),
+                _ => None,
+            })
+        })
+    }
+
+    fn is_over(&self) -> bool {
+        self.with(|it| it.lease.check().is_err()).unwrap_or(true)
     }
 
     fn put(&self, key: &Bound<'_, PyAny>, value: &Bound<'_, PyAny>, bell: &Bell) -> Fallible<Call> {

@@ -10,7 +10,7 @@ use pyo3::types::{PyBool, PyDict, PyString};
 
 use crate::failure::{Failure, Fallible, failure};
 
-const KEYWORDS: [&str; 17] = [
+const KEYWORDS: [&str; 19] = [
     "ttl",
     "wait",
     "max_hold",
@@ -28,6 +28,8 @@ const KEYWORDS: [&str; 17] = [
     "renew_every",
     "attempt_timeout",
     "retry_budget",
+    "fixed",
+    "on_overrun",
 ];
 
 /// Errors never quote the value, which may be a secret or very long.
@@ -117,6 +119,13 @@ impl Options {
                 what @ "renew_every" => settings = settings.renew_every(duration(&value, what)?),
                 what @ "attempt_timeout" => settings = settings.attempt_timeout(duration(&value, what)?),
                 what @ "retry_budget" => settings = settings.retry_budget(duration(&value, what)?),
+                what @ "fixed" => {
+                    if value.extract().map_err(|_| wrong(what, "True or False"))? {
+                        settings = settings.fixed();
+                    }
+                }
+                // A Python thread calls it.
+                "on_overrun" => {}
                 what @ "outage_limit" => {
                     settings = settings.outage_limit(*outage_limit.insert(duration(&value, what)?))
                 }
@@ -204,6 +213,15 @@ impl Job {
         let named = tz.map(|tz| text(tz, "tz")).transpose()?;
         let zone = named.map_or_else(Zone::local, |tz| Zone::named(&tz)).map_err(failure)?;
         Ok(Job(Arc::new(move |lock| shifted(lock.once_per_calendar(unit, zone.clone())))))
+    }
+
+    /// The same job, for the period that contains `time`.
+    fn at(&self, time: &Bound<'_, PyAny>) -> Fallible<Self> {
+        let time = time
+            .extract()
+            .map_err(|_| wrong("the result of `at`", "a datetime with a time zone, after 1970"))?;
+        let job = self.clone();
+        Ok(Job(Arc::new(move |lock| job.0(lock).at(time))))
     }
 
     #[staticmethod]

@@ -1,10 +1,12 @@
 """The less common options reach the library."""
 
+import queue
+import threading
 from contextlib import closing
 from datetime import datetime, timedelta, timezone
 
 import pytest
-from support import LIMIT, SOON, Proxy, is_free
+from support import LIMIT, SOON, Proxy, hear, is_free, script, until
 
 import leasehold_lock as lh
 
@@ -26,6 +28,54 @@ def test_the_work_stops_at_the_stop_margin(memory, name):
         memory.lock(name, ttl=600, max_hold=60 + SOON, stop_margin=60) as lease,
     ):
         lease.wait_lost(LIMIT)
+
+
+def test_a_fixed_lease_ends_after_its_ttl(memory, name):
+    assert memory.lock(name, ttl=1, fixed=True).acquire().wait_lost(LIMIT)
+
+
+@pytest.mark.parametrize("limit", ["max_hold", "progress_every", "deadline"])
+def test_on_overrun_is_called_while_the_work_hangs(memory, name, limit):
+    calls = queue.Queue()
+    value = datetime.now(timezone.utc) + timedelta(seconds=1) if limit == "deadline" else SOON
+    lock = memory.lock(name, on_overrun=lambda *args: calls.put(args), **{limit: value})
+    with pytest.raises(lh.Lost), lock as lease:
+        told = calls.get(timeout=LIMIT)
+    assert told == (lease, limit)
+
+
+def test_a_release_is_no_overrun_and_leaves_no_thread(memory, name):
+    calls = []
+    memory.lock(name, max_hold=60, on_overrun=lambda *args: calls.append(args)).acquire().release()
+    until(lambda: all(thread.name != "leasehold-overrun" for thread in threading.enumerate()))
+    assert not calls
+
+
+def test_the_exit_waits_for_on_overrun():
+    source = """
+        import threading, time
+        import leasehold_lock as lh
+
+        def alert(lease, limit):
+            threading.main_thread().join()
+            time.sleep(0.2)
+            print(lease.name, limit)
+
+        with lh.Client("memory://").lock("job", max_hold=0.3, on_overrun=alert) as lease:
+            while True:
+                lease.check()
+    """
+    with script(source) as process:
+        assert hear(process) == "job max_hold"
+        assert process.wait(LIMIT) == 1
+
+
+def test_at_selects_the_period(memory, name):
+    job = memory.once_per(name, "day", tz="UTC", at=lambda due: due)(lambda _, period, due: period.start.day)
+    days = [job(datetime(2020, 5, day, 12, tzinfo=timezone.utc)) for day in (1, 1, 2)]
+    assert days == [1, lh.SKIPPED, 2]
+    with pytest.raises(lh.ConfigError, match="time zone"):
+        job(datetime(2020, 5, 3))
 
 
 def test_outage_limit(redis_url, name):
@@ -53,10 +103,13 @@ def test_offset(memory, name):
         {"attempt_timeout": 0},
         {"retry_budget": 0},
         {"permits": 2},
+        {"fixed": "yes"},
+        {"on_overrun": "alert"},
+        {"on_overrun": lh.Lease.arelease},
         {"meta": {"a": 1}},
         {"deadline": datetime(2999, 1, 1)},
     ],
-    ids=str,
+    ids=lambda option: next(iter(option)),
 )
 def test_a_wrong_value_names_its_option(memory, name, option):
     with pytest.raises(lh.ConfigError, match=next(iter(option))):
