@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import itertools
 import sys
 import threading
 import weakref
@@ -25,8 +26,11 @@ T = TypeVar("T")
 _CANCELLED_GRACE = 1.0
 
 # A context tells apart the requests that share a pool's thread.
-_entered: ContextVar[tuple[Block, ...]] = ContextVar("leasehold_lock", default=())
-open_blocks: set[Block] = set()
+# Each variable has the IDs of the blocks whose names hash to it, so an entry copies few of the open ones.
+_BUCKETS = 1024
+_entered = [ContextVar[tuple[int, ...]]("leasehold_lock", default=()) for _ in range(_BUCKETS)]
+_ids = itertools.count()
+open_blocks: dict[int, Block] = {}
 
 
 def _current_task() -> asyncio.Task[Any] | None:
@@ -42,7 +46,8 @@ def _cancellations(task: asyncio.Task[Any], withdraw_one: bool = False) -> int:
 
 def enclosing_blocks(name: str) -> list[Block]:
     """The open blocks of `name` around the caller, outermost first. Their tasks and threads have none."""
-    blocks = [block for block in _entered.get() if block.lease.name == name and block.is_open()]
+    entered = map(open_blocks.get, _entered[hash(name) % _BUCKETS].get())
+    blocks = [block for block in entered if block and block.lease.name == name and block.is_open()]
     if not blocks:
         return blocks
     thread, task = threading.get_ident(), _current_task()
@@ -83,6 +88,7 @@ class Block:
     def __init__(
         self, request: Request, job: _native.Job | None = None, session: _native.Session | None = None
     ):
+        self.id = next(_ids)
         # It keeps the client until the release has begun, or the exit would not wait for that.
         self._request: Request | None = request
         self._acquire = acquiring(request, job, session)
@@ -125,26 +131,27 @@ class Block:
             raise
 
     def _open(self, statement: Statement | None) -> Lease:
-        # A context keeps its last block, which must not keep the connection open.
+        # A traceback can keep this block, which must not keep the connection open.
         del self._acquire
         assert self._request
         self.lease = Lease(self._request, self.held)
         if statement:
             self.statement = weakref.ref(statement(), self.held.interrupt)
-        _entered.set((*filter(open_blocks.__contains__, _entered.get()), self))
-        open_blocks.add(self)
+        entered = _entered[hash(self.lease.name) % _BUCKETS]
+        entered.set((*filter(open_blocks.__contains__, entered.get()), self.id))
+        open_blocks[self.id] = self
         return self.lease
 
     def is_open(self) -> bool:
         if self.statement and not self.statement():
-            open_blocks.discard(self)
-        return self in open_blocks
+            open_blocks.pop(self.id, None)
+        return self.id in open_blocks
 
     def abandon(self) -> None:
         """Closes the block, and releases its lease in the background."""
         if hasattr(self, "held"):
             self.held.abandon()
-        open_blocks.discard(self)
+        open_blocks.pop(self.id, None)
         self._request = None
 
     def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
@@ -198,8 +205,8 @@ class Block:
 
     def _close(self, error: BaseException | None) -> bool:
         """Returns whether this process has to release the lease."""
-        was_open = self in open_blocks
-        open_blocks.discard(self)
+        was_open = self.id in open_blocks
+        open_blocks.pop(self.id, None)
         if self._watch:
             self._watch[0].cancel(self._watch[1])
         self.task = self._watch = None

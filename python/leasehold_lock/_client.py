@@ -177,9 +177,9 @@ class Client:
 def _release_at_exit() -> None:
     # A daemon thread or a greenlet may still be working, so its lease has to expire.
     this_thread = threading.get_ident()
-    for block in open_blocks.copy():
+    for block in open_blocks.copy().values():
         if block.thread == this_thread:
-            open_blocks.discard(block)
+            open_blocks.pop(block.id, None)
             block.held.interrupt()
     for held, (thread, _) in acquired.copy().items():
         if thread == this_thread:

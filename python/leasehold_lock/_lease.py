@@ -15,8 +15,9 @@ Duration: TypeAlias = float | timedelta
 # The unreleased leases of `Lock.acquire`, which stay held even if their callers drop them. Each has its
 # thread, and the request that keeps its client for the exit.
 acquired: dict[_native.Lease, tuple[int, Request]] = {}
-# Lost leases that nobody releases are removed whenever there are this many more.
-_SWEEP_EVERY = 256
+# Lost leases that nobody releases are removed at this count, and whenever the count has doubled.
+_SWEEP_MIN = 256
+_sweep_at = _SWEEP_MIN
 
 
 class Lease:
@@ -88,11 +89,13 @@ class AcquiredLease(Lease):
     """A lease that belongs to no block."""
 
     def __init__(self, request: Request, held: _native.Lease) -> None:
+        global _sweep_at
         super().__init__(request, held)
-        if len(acquired) % _SWEEP_EVERY == _SWEEP_EVERY - 1:
+        if len(acquired) >= _sweep_at:
             for other in acquired.copy():
                 if not other.remaining():
                     acquired.pop(other, None)
+            _sweep_at = max(_SWEEP_MIN, 2 * len(acquired))
         self._first_release = threading.Lock()
         acquired[held] = threading.get_ident(), request
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextvars
+import sys
+from contextlib import ExitStack
 
 import pytest
 from support import LIMIT, SOON, is_free, spawn
@@ -114,3 +116,23 @@ def test_other_threads_and_contexts_wait(memory, name):
             spawn(contextvars.copy_context().run, enter, lock).result(LIMIT)
         with pytest.raises(lh.Held):
             contextvars.Context().run(enter, lock)
+
+
+def test_a_block_does_not_visit_those_of_other_names(memory, name):
+    lines = []
+
+    def trace(frame, *_):
+        lines.append(frame.f_lineno)
+        return trace
+
+    with ExitStack() as stack:
+        for number in range(1000):
+            stack.enter_context(memory.lock(f"{name}/{number}"))
+        sys.settrace(trace)
+        try:
+            enter(memory.lock(name))
+        finally:
+            sys.settrace(None)
+        assert 0 < len(lines) < 1000
+        with pytest.raises(lh.Nested):
+            enter(memory.lock(f"{name}/0", wait=SOON))
