@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import inspect
 import itertools
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -13,7 +12,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
-from . import _native, _stopping
+from . import _cancel, _native, _stopping
 from ._errors import ConfigError, Lost
 from ._lease import Lease
 from ._request import Request
@@ -36,12 +35,6 @@ open_blocks: dict[int, Block] = {}
 def _current_task() -> asyncio.Task[Any] | None:
     loop = asyncio._get_running_loop()
     return asyncio.current_task(loop) if loop else None
-
-
-def _cancellations(task: asyncio.Task[Any], withdraw_one: bool = False) -> int:
-    if sys.version_info >= (3, 11):
-        return task.uncancel() if withdraw_one else task.cancelling()
-    return 0
 
 
 def enclosing_blocks(name: str) -> list[Block]:
@@ -124,7 +117,7 @@ class Block:
             self.held = await await_call(self._acquire)
             # Only a body that awaits can be cancelled, so the watch starts then.
             if task := self.task:
-                task.get_loop().call_soon(self._watch_loss, task, _cancellations(task))
+                task.get_loop().call_soon(self._watch_loss, task, _cancel.count(task))
             return self._open(statement)
         except BaseException:
             self.abandon()
@@ -156,13 +149,21 @@ class Block:
 
     def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
         def on_end() -> None:
-            if self.is_open() and call.result() and task.cancel():
-                self._cancelled_after = earlier
+            if self.is_open() and call.result():
+                self._cancel_body(task, earlier)
 
         if self.is_open():
             bell, call = self._watch = loop_bell(), self.held.ended(None, loop_bell().bell)
             # Deferred, because the task itself may be running when the bell is read.
             bell.watch(call, partial(task.get_loop().call_soon, on_end))
+
+    def _cancel_body(self, task: asyncio.Task[Any], earlier: int) -> None:
+        if not self.is_open() or task.done():
+            return
+        if _cancel.request(task):
+            self._cancelled_after = earlier
+        else:
+            task.get_loop().call_soon(self._cancel_body, task, earlier)
 
     def leave(self, error: BaseException | None) -> None:
         try:
@@ -190,7 +191,7 @@ class Block:
             if not self._close(error):
                 return
             if task and self._cancelled_after is not None:
-                is_only_ours = _cancellations(task, withdraw_one=True) <= self._cancelled_after
+                is_only_ours = _cancel.withdraw(task, self._cancelled_after)
                 if is_only_ours and isinstance(error, asyncio.CancelledError):
                     error = None
             # A coroutine that is being closed may not await.

@@ -179,7 +179,40 @@ def test_wait_for_times_out_around_a_block(memory, name):
     until(lambda: is_free(memory, name))
 
 
-@counts_cancellations
+@pytest.mark.parametrize("steps", range(5))
+@pytest.mark.parametrize("locks", [1, 2])
+def test_a_cancellation_at_each_step_of_a_loss_is_kept(memory, name, steps, locks):
+    async def work(entered):
+        async with (
+            memory.lock(f"{name}/outer", max_hold=SOON if locks == 2 else None),
+            memory.lock(name, max_hold=SOON) as lease,
+        ):
+            entered.set_result(lease)
+            await asyncio.sleep(LIMIT)
+
+    async def main():
+        task = asyncio.create_task(work(entered := asyncio.Future()))
+        # This blocks the loop, which then finds the loss at its next step.
+        assert (await entered).wait_lost(LIMIT)
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        with pytest.raises(asyncio.CancelledError if task.cancel() else lh.Lost):
+            await task
+
+    asyncio.run(main())
+
+
+def test_two_losses_at_once_are_no_cancellation(memory, name):
+    async def main():
+        with pytest.raises(lh.Lost):
+            async with memory.lock(name, max_hold=SOON), memory.lock(f"{name}/2", max_hold=SOON) as lease:
+                await asyncio.sleep(0)
+                lease.wait_lost(LIMIT)
+                await asyncio.sleep(LIMIT)
+
+    asyncio.run(main())
+
+
 def test_an_outer_cancellation_wins_over_a_loss(memory, name):
     async def main():
         async with memory.lock(name, max_hold=SOON):
