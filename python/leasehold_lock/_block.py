@@ -48,7 +48,7 @@ def enclosing_blocks(name: str) -> list[Block]:
 
 
 def enclosing_leases(name: str) -> list[_native.Lease]:
-    return [block.held for block in enclosing_blocks(name)]
+    return [block.held for block in enclosing_blocks(name)] if open_blocks else []
 
 
 def acquiring(
@@ -168,7 +168,7 @@ class Block:
     def leave(self, error: BaseException | None) -> None:
         try:
             if self._close(error):
-                wait(partial(self.held.complete, error is None))
+                wait(partial(self._complete, error is None))
         except Lost:
             if self._note_loss(error):
                 raise
@@ -197,7 +197,7 @@ class Block:
             # A coroutine that is being closed may not await.
             if not isinstance(error, GeneratorExit):
                 grace = _CANCELLED_GRACE if isinstance(error, asyncio.CancelledError) else 0
-                await await_call(partial(self.held.complete, error is None), grace)
+                await await_call(partial(self._complete, error is None), grace)
         except Lost:
             if self._note_loss(error):
                 raise
@@ -214,8 +214,14 @@ class Block:
         # Interrupted work may still have requests in flight, so `lock_delay` applies.
         if error is not None and not isinstance(error, Exception):
             self.held.mark_cut_off()
-        _stopping.note(error)
+            _stopping.note(error)
         return was_open and not self.held.is_inherited()
+
+    def _complete(self, has_succeeded: bool, bell: _native.Bell) -> _native.Call[object]:
+        call = self.held.complete(has_succeeded, bell)
+        # While the request is in flight, where it delays nothing.
+        _stopping.note(None)
+        return call
 
     def _note_loss(self, error: BaseException | None) -> bool:
         """Returns whether the loss replaces the body's error: not another loss, Ctrl-C or a cancellation."""

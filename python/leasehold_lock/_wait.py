@@ -57,10 +57,10 @@ def _sleeper(descriptor: int) -> Callable[[], object]:
 def wait(start: Callable[[_native.Bell], _native.Call[T]]) -> T:
     """Blocks this thread or greenlet until the call ends. An exception, such as Ctrl-C, cancels it."""
     bell = _borrow_bell()
-    sleep = _sleeper(bell.fileno())
     call = start(bell)
     try:
         _awaited.add(call.id)
+        sleep = _sleeper(bell.fileno())
         # A spin keeps the GIL, and would hold up the calls of other threads.
         if len(_awaited) == 1:
             call.spin()

@@ -136,7 +136,7 @@ impl Session {
         bell: &Bell,
     ) -> Fallible<Call> {
         let (connection, options, job) = (Arc::clone(self.0.get()?), options.clone(), job.cloned());
-        let signals = Signals::watch();
+        let signals = Signals::from_now();
         let acquire = async move {
             let closing = options.is_election.then(|| connection.closed.clone());
             let granted = match &closing {
@@ -150,7 +150,14 @@ impl Session {
             };
             Ok(Lease::new(granted, &options, connection.context.clone(), closing, signals))
         };
-        Call::start(&self.0.get()?.context, bell, lease::under(lease::slots(&enclosing), Box::pin(acquire)))
+        let call = Call::start(
+            &self.0.get()?.context,
+            bell,
+            lease::under(lease::slots(&enclosing), Box::pin(acquire)),
+        );
+        // Its system calls overlap with the request.
+        Signals::watch();
+        call
     }
 
     /// Results in a grant that is released unless it is detached.

@@ -34,8 +34,12 @@ extern "C" fn count_and_forward(signal: c_int) {
 pub(crate) struct Signals(usize);
 
 impl Signals {
+    pub(crate) fn from_now() -> Self {
+        Signals(COUNT.load(Ordering::Relaxed))
+    }
+
     /// Call it with the GIL, which keeps `signal.signal` out. That function removes the counter, so each acquire installs it again.
-    pub(crate) fn watch() -> Self {
+    pub(crate) fn watch() {
         for (signal, first) in &HANDLERS {
             // SAFETY: zero is a valid `sigaction`, and a null action only reads. After a failure it reads as the default.
             let mut action = unsafe {
@@ -54,7 +58,6 @@ impl Signals {
                 unsafe { libc::sigaction(*signal, &raw const action, std::ptr::null_mut()) };
             }
         }
-        Signals(COUNT.load(Ordering::Relaxed))
     }
 
     pub(crate) fn has_any(self) -> bool {
