@@ -163,7 +163,7 @@ class Block:
         if _cancel.request(task):
             self._cancelled_after = earlier
         else:
-            task.get_loop().call_soon(self._cancel_body, task, earlier)
+            task.get_loop().call_later(0.001, self._cancel_body, task, earlier)
 
     def leave(self, error: BaseException | None) -> None:
         try:
@@ -186,8 +186,8 @@ class Block:
         return leaving
 
     async def _aleave(self, error: BaseException | None) -> None:
+        task = self.task
         try:
-            task = self.task
             if not self._close(error):
                 return
             if task and self._cancelled_after is not None:
@@ -197,11 +197,14 @@ class Block:
             # A coroutine that is being closed may not await.
             if not isinstance(error, GeneratorExit):
                 grace = _CANCELLED_GRACE if isinstance(error, asyncio.CancelledError) else 0
+                if grace:
+                    _cancel.unwinding.add(task)
                 await await_call(partial(self._complete, error is None), grace)
         except Lost:
             if self._note_loss(error):
                 raise
         finally:
+            _cancel.unwinding.discard(task)
             self.abandon()
 
     def _close(self, error: BaseException | None) -> bool:

@@ -4,13 +4,16 @@ import asyncio
 import sys
 from typing import Any
 
+# The tasks that are leaving a block because of a cancellation, and wait for its release.
+unwinding: set[object] = set()
+
 if sys.version_info >= (3, 11):
 
     def count(task: asyncio.Task[Any]) -> int:
         return task.cancelling()
 
     def request(task: asyncio.Task[Any]) -> bool:
-        """Returns False if the task has ended, or the caller has to try again after its next step."""
+        """Returns False if the task has ended, or the caller has to try again later."""
         return task.cancel()
 
     def withdraw(task: asyncio.Task[Any], earlier: int) -> bool:
@@ -26,7 +29,8 @@ else:
         return 0
 
     def request(task: Any) -> bool:
-        if task._must_cancel or (task._fut_waiter and task._fut_waiter.cancelled()) or not task.cancel():
+        is_pending = task._must_cancel or (task._fut_waiter and task._fut_waiter.cancelled())
+        if is_pending or task in unwinding or not task.cancel():
             return False
         task._cancel_message = _OURS
         return True
