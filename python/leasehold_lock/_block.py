@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import sys
+import itertools
 import threading
 import weakref
 from collections.abc import Callable, Coroutine
@@ -12,7 +12,7 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 
-from . import _native, _stopping
+from . import _cancel, _native, _stopping
 from ._errors import ConfigError, Lost
 from ._lease import Lease
 from ._request import Request
@@ -25,8 +25,11 @@ T = TypeVar("T")
 _CANCELLED_GRACE = 1.0
 
 # A context tells apart the requests that share a pool's thread.
-_entered: ContextVar[tuple[Block, ...]] = ContextVar("leasehold_lock", default=())
-open_blocks: set[Block] = set()
+# Each variable has the IDs of the blocks whose names hash to it, so an entry copies few of the open ones.
+_BUCKETS = 1024
+_entered = [ContextVar[tuple[int, ...]]("leasehold_lock", default=()) for _ in range(_BUCKETS)]
+_ids = itertools.count()
+open_blocks: dict[int, Block] = {}
 
 
 def _current_task() -> asyncio.Task[Any] | None:
@@ -34,15 +37,10 @@ def _current_task() -> asyncio.Task[Any] | None:
     return asyncio.current_task(loop) if loop else None
 
 
-def _cancellations(task: asyncio.Task[Any], withdraw_one: bool = False) -> int:
-    if sys.version_info >= (3, 11):
-        return task.uncancel() if withdraw_one else task.cancelling()
-    return 0
-
-
 def enclosing_blocks(name: str) -> list[Block]:
     """The open blocks of `name` around the caller, outermost first. Their tasks and threads have none."""
-    blocks = [block for block in _entered.get() if block.lease.name == name and block.is_open()]
+    entered = map(open_blocks.get, _entered[hash(name) % _BUCKETS].get())
+    blocks = [block for block in entered if block and block.lease.name == name and block.is_open()]
     if not blocks:
         return blocks
     thread, task = threading.get_ident(), _current_task()
@@ -50,7 +48,7 @@ def enclosing_blocks(name: str) -> list[Block]:
 
 
 def enclosing_leases(name: str) -> list[_native.Lease]:
-    return [block.held for block in enclosing_blocks(name)]
+    return [block.held for block in enclosing_blocks(name)] if open_blocks else []
 
 
 def acquiring(
@@ -83,7 +81,7 @@ class Block:
     def __init__(
         self, request: Request, job: _native.Job | None = None, session: _native.Session | None = None
     ):
-        self._name = request.name
+        self.id = next(_ids)
         # It keeps the client until the release has begun, or the exit would not wait for that.
         self._request: Request | None = request
         self._acquire = acquiring(request, job, session)
@@ -119,48 +117,58 @@ class Block:
             self.held = await await_call(self._acquire)
             # Only a body that awaits can be cancelled, so the watch starts then.
             if task := self.task:
-                task.get_loop().call_soon(self._watch_loss, task, _cancellations(task))
+                task.get_loop().call_soon(self._watch_loss, task, _cancel.count(task))
             return self._open(statement)
         except BaseException:
             self.abandon()
             raise
 
     def _open(self, statement: Statement | None) -> Lease:
-        # A context keeps its last block, which must not keep the connection open.
+        # A traceback can keep this block, which must not keep the connection open.
         del self._acquire
-        self.lease = Lease(self._name, self.held)
+        assert self._request
+        self.lease = Lease(self._request, self.held)
         if statement:
             self.statement = weakref.ref(statement(), self.held.interrupt)
-        _entered.set((*filter(open_blocks.__contains__, _entered.get()), self))
-        open_blocks.add(self)
+        entered = _entered[hash(self.lease.name) % _BUCKETS]
+        entered.set((*filter(open_blocks.__contains__, entered.get()), self.id))
+        open_blocks[self.id] = self
         return self.lease
 
     def is_open(self) -> bool:
         if self.statement and not self.statement():
-            open_blocks.discard(self)
-        return self in open_blocks
+            open_blocks.pop(self.id, None)
+        return self.id in open_blocks
 
     def abandon(self) -> None:
         """Closes the block, and releases its lease in the background."""
         if hasattr(self, "held"):
             self.held.abandon()
-        open_blocks.discard(self)
+        open_blocks.pop(self.id, None)
         self._request = None
 
     def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
         def on_end() -> None:
-            if self.is_open() and call.result() and task.cancel():
-                self._cancelled_after = earlier
+            if self.is_open() and call.result():
+                self._cancel_body(task, earlier)
 
         if self.is_open():
             bell, call = self._watch = loop_bell(), self.held.ended(None, loop_bell().bell)
             # Deferred, because the task itself may be running when the bell is read.
             bell.watch(call, partial(task.get_loop().call_soon, on_end))
 
+    def _cancel_body(self, task: asyncio.Task[Any], earlier: int) -> None:
+        if not self.is_open() or task.done():
+            return
+        if _cancel.request(task):
+            self._cancelled_after = earlier
+        else:
+            task.get_loop().call_later(0.001, self._cancel_body, task, earlier)
+
     def leave(self, error: BaseException | None) -> None:
         try:
             if self._close(error):
-                wait(partial(self.held.complete, error is None))
+                wait(partial(self._complete, error is None))
         except Lost:
             if self._note_loss(error):
                 raise
@@ -178,36 +186,45 @@ class Block:
         return leaving
 
     async def _aleave(self, error: BaseException | None) -> None:
+        task = self.task
         try:
-            task = self.task
             if not self._close(error):
                 return
             if task and self._cancelled_after is not None:
-                is_only_ours = _cancellations(task, withdraw_one=True) <= self._cancelled_after
+                is_only_ours = _cancel.withdraw(task, self._cancelled_after)
                 if is_only_ours and isinstance(error, asyncio.CancelledError):
                     error = None
             # A coroutine that is being closed may not await.
             if not isinstance(error, GeneratorExit):
                 grace = _CANCELLED_GRACE if isinstance(error, asyncio.CancelledError) else 0
-                await await_call(partial(self.held.complete, error is None), grace)
+                if grace:
+                    _cancel.unwinding.add(task)
+                await await_call(partial(self._complete, error is None), grace)
         except Lost:
             if self._note_loss(error):
                 raise
         finally:
+            _cancel.unwinding.discard(task)
             self.abandon()
 
     def _close(self, error: BaseException | None) -> bool:
         """Returns whether this process has to release the lease."""
-        was_open = self in open_blocks
-        open_blocks.discard(self)
+        was_open = self.id in open_blocks
+        open_blocks.pop(self.id, None)
         if self._watch:
             self._watch[0].cancel(self._watch[1])
         self.task = self._watch = None
         # Interrupted work may still have requests in flight, so `lock_delay` applies.
         if error is not None and not isinstance(error, Exception):
             self.held.mark_cut_off()
-        _stopping.note(error)
+            _stopping.note(error)
         return was_open and not self.held.is_inherited()
+
+    def _complete(self, has_succeeded: bool, bell: _native.Bell) -> _native.Call[object]:
+        call = self.held.complete(has_succeeded, bell)
+        # While the request is in flight, where it delays nothing.
+        _stopping.note(None)
+        return call
 
     def _note_loss(self, error: BaseException | None) -> bool:
         """Returns whether the loss replaces the body's error: not another loss, Ctrl-C or a cancellation."""

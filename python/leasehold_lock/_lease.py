@@ -5,7 +5,7 @@ from datetime import timedelta
 from functools import partial
 from typing import NoReturn, TypeAlias
 
-from . import _native, _stopping
+from . import _native, _overrun, _stopping
 from ._errors import ConfigError
 from ._request import Request
 from ._wait import await_call, forward_warnings, wait
@@ -15,16 +15,19 @@ Duration: TypeAlias = float | timedelta
 # The unreleased leases of `Lock.acquire`, which stay held even if their callers drop them. Each has its
 # thread, and the request that keeps its client for the exit.
 acquired: dict[_native.Lease, tuple[int, Request]] = {}
-# Lost leases that nobody releases are removed whenever there are this many more.
-_SWEEP_EVERY = 256
+# Lost leases that nobody releases are removed at this count, and whenever the count has doubled.
+_SWEEP_MIN = 256
+_sweep_at = _SWEEP_MIN
 
 
 class Lease:
     """A held lock. A native thread renews it, without the GIL. It is invalid in a forked child."""
 
-    def __init__(self, name: str, held: _native.Lease) -> None:
-        self.name = name
+    def __init__(self, request: Request, held: _native.Lease) -> None:
+        self.name = request.name
         self._held = held
+        if request.on_overrun is not None:
+            _overrun.watch(held, partial(request.on_overrun, self))
 
     @property
     def token(self) -> int:
@@ -86,11 +89,13 @@ class AcquiredLease(Lease):
     """A lease that belongs to no block."""
 
     def __init__(self, request: Request, held: _native.Lease) -> None:
-        super().__init__(request.name, held)
-        if len(acquired) % _SWEEP_EVERY == _SWEEP_EVERY - 1:
+        global _sweep_at
+        super().__init__(request, held)
+        if len(acquired) >= _sweep_at:
             for other in acquired.copy():
                 if not other.remaining():
                     acquired.pop(other, None)
+            _sweep_at = max(_SWEEP_MIN, 2 * len(acquired))
         self._first_release = threading.Lock()
         acquired[held] = threading.get_ident(), request
 
