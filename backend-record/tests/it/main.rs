@@ -9,6 +9,7 @@ mod readers;
 mod standby;
 #[path = "../support/mod.rs"]
 mod support;
+mod third_party;
 mod upkeep;
 mod verify;
 

@@ -37,7 +37,7 @@ use crate::{
 /// | A client without the mode | sees a writer | shares the limit, and waits with the lease of the queue's name |
 ///
 /// `Profile::refuse` rejects `Mode::Permits`, so check such a request with `refuse_ttl`. In a renewal or a release, `Claim::mode` is
-/// only a hint. The suite holds `shared` to these rules once the store also grants permits.
+/// only a hint. The suite holds `shared` to these rules once the store declares `reader_keep_for` or grants permits.
 ///
 /// # Errors
 /// Contention and loss are ordinary results. An error means that the operation did not produce a result, and
