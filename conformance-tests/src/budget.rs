@@ -33,6 +33,8 @@ const HEAVY: &[(&str, Connections)] = &[
     ("wait/waiters_of_two_processes_are_all_granted", [10, 12]),
     ("renew/full_batch_is_answered", [10, 8]),
     // Not measured: a connection for each waiter, beside those of the clients.
+    ("model/readers_agree_with_the_model", [16, 16]),
+    ("model/permits_agree_with_the_model", [16, 16]),
     ("shared/waiters_are_served_in_arrival_order", [14, 14]),
     ("shared/leaving_writer_wakes_the_readers_behind_it", [12, 12]),
     ("shared/mixed_contention_leaves_a_writer_alone", [16, 16]),

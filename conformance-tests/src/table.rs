@@ -523,6 +523,10 @@ pub const CASES: &[Case] = cases! {
 
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]
         => model::random_calls_agree_with_the_model;
+    "model/readers_agree_with_the_model" needs [Need::NATIVE_READERS] proven_by [ReaderPassesQueuedWriter, QueueForgetsModes, WriterIgnoresReaders, ForceIgnoresFingerprint, RetryIsAnotherHolder]
+        => model::readers_agree_with_the_model;
+    "model/permits_agree_with_the_model" needs [Need::PERMITS] proven_by [PermitsIgnoreHolders, RetryIsAnotherHolder]
+        => model::permits_agree_with_the_model;
 
     "history/contention_under_faults_breaks_no_property" needs [] proven_by [GrantsTwice, StuckToken, DeadlineFromReply, AbandonedNotCleaned, ReleaseIgnoresOwner, FenceAcceptsLower]
         => history::contention_under_faults_breaks_no_property;

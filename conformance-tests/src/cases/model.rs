@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use leasehold_core::Expiry;
 
 use crate::case::in_time;
+use crate::model::modes::{self, Primitive};
 use crate::model::{Agreed, Choice, Limits, agree, agree_in_time, connect};
 use crate::seed::seed;
 use crate::{Bench, Failed, Node};
@@ -78,4 +79,14 @@ async fn ends_agree(bench: &Bench, nodes: &[Node], seed: u64, last_go: Instant) 
         "expected a sequence with an expiry to keep up with real time, got {agreed:?}"
     );
     Ok(())
+}
+
+/// For random holders, queues and forced releases, the store admits the same readers and writers as `Mode::admit`.
+pub(crate) async fn readers_agree_with_the_model(bench: Bench) -> Result<(), Failed> {
+    modes::agree(&bench, Primitive::SharedLock).await
+}
+
+/// For random holders, queues, limits and forced releases, the store grants permits exactly when `Mode::admit` does.
+pub(crate) async fn permits_agree_with_the_model(bench: Bench) -> Result<(), Failed> {
+    modes::agree(&bench, Primitive::Semaphore).await
 }

@@ -7,6 +7,8 @@
 //!
 //! Where time is virtual it stands still during a call. Where it is real ([`Times::real`]) a sequence waits for the time
 //! of each call, and one that falls behind says nothing: it is dropped, and counted.
+//!
+//! This is the model of exclusive leases. [`modes`] has that of readers, permits and the queue.
 
 use std::collections::BTreeMap;
 
@@ -14,6 +16,7 @@ use proptest::prelude::*;
 use proptest::strategy::Union;
 use proptest_state_machine::Sequential;
 
+pub(crate) mod modes;
 mod run;
 mod store;
 mod times;

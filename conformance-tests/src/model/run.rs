@@ -98,6 +98,13 @@ pub(crate) async fn connect(bench: &Bench) -> Result<Vec<Node>, Failed> {
     Ok(nodes)
 }
 
+/// Depends on `seed` alone, whatever proptest's environment variables say.
+pub(super) fn runner(seed: u64) -> TestRunner {
+    let mut bytes = [0u8; 32];
+    bytes[..8].copy_from_slice(&seed.to_le_bytes());
+    TestRunner::new_with_rng(Config::default(), TestRng::from_seed(RngAlgorithm::ChaCha, &bytes))
+}
+
 impl Run {
     fn new(bench: &Bench, nodes: &[Node], seed: u64) -> Self {
         let profile: &Profile = nodes[0].profile();
@@ -114,11 +121,7 @@ impl Run {
             own: !bench.is_shared(),
             sessions: profile.expiry != Expiry::Ttl,
         };
-        let mut bytes = [0u8; 32];
-        bytes[..8].copy_from_slice(&seed.to_le_bytes());
-        let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
-        let runner = TestRunner::new_with_rng(Config::default(), rng);
-        Run { bench: bench.clone(), nodes: nodes.to_vec(), abilities, seed, runner }
+        Run { bench: bench.clone(), nodes: nodes.to_vec(), abilities, seed, runner: runner(seed) }
     }
 
     fn sequence(&mut self, calls: usize) -> Result<impl ValueTree<Value = Sequence> + use<>, Failed> {
@@ -160,14 +163,11 @@ impl Run {
         tree: impl ValueTree<Value = Sequence>,
         failed: (Vec<Call>, Failed),
     ) -> Failed {
-        let (calls, failed) = cut(&self.bench, &self.nodes, tree, failed).await;
-        let calls: Vec<String> = calls.iter().map(|call| format!("\n  {call:?}")).collect();
-        let seed = self.seed;
-        Failed::new(format!(
-            "{failed}\nin the last call of sequence {number} (LEASEHOLD_TEST_SEED={seed}), shrunk to:{}",
-            calls.concat()
-        ))
-        .of_kind(failed.kind())
+        let again = async |shorter: Sequence| {
+            let calls = shorter.1.clone();
+            run(&self.bench, &self.nodes, shorter).await.map(drop).map_err(|failed| (calls, failed))
+        };
+        shortest(self.seed, number, tree, failed, again).await
     }
 }
 
@@ -250,31 +250,38 @@ pub(crate) async fn agree_in_time(
     Ok(agreed)
 }
 
-/// Cuts a failing sequence down.
-async fn cut(
-    bench: &Bench,
-    nodes: &[Node],
-    mut tree: impl ValueTree<Value = Sequence>,
-    mut best: (Vec<Call>, Failed),
-) -> (Vec<Call>, Failed) {
+/// Shrinks the failing sequence `number` by running it `again`, and reports the shortest one that still fails.
+pub(super) async fn shortest<T: ValueTree, C: std::fmt::Debug>(
+    seed: u64,
+    number: u32,
+    mut tree: T,
+    mut best: (Vec<C>, Failed),
+    again: impl AsyncFn(T::Value) -> Result<(), (Vec<C>, Failed)>,
+) -> Failed {
     let started = Instant::now();
     let mut smaller = tree.simplify();
     for _ in 0..CUTS_MAX {
         if !smaller || started.elapsed() > CUTS_TIME {
             break;
         }
-        let current = tree.current();
-        let calls = current.1.clone();
-        smaller = match run(bench, nodes, current).await {
+        smaller = match again(tree.current()).await {
             // A timeout while shrinking must not replace a safety failure.
-            Err(failed) if failed.kind() == FailureKind::Safety || failed.kind() == best.1.kind() => {
+            Err((calls, failed))
+                if failed.kind() == FailureKind::Safety || failed.kind() == best.1.kind() =>
+            {
                 best = (calls, failed);
                 tree.simplify()
             }
             _ => tree.complicate(),
         };
     }
-    best
+    let (calls, failed) = best;
+    let calls: Vec<String> = calls.iter().map(|call| format!("\n  {call:?}")).collect();
+    Failed::new(format!(
+        "{failed}\nin the last call of sequence {number} (LEASEHOLD_TEST_SEED={seed}), shrunk to:{}",
+        calls.concat()
+    ))
+    .of_kind(failed.kind())
 }
 
 /// One sequence, on names of its own.

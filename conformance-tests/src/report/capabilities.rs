@@ -76,7 +76,7 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
     let (profile, facets) = (backend.profile(), backend.facets());
     let (fenced, yes) = (facets.fenced.is_some(), |declared| declared == Declared::Yes);
     vec![
-        ("exclusive leases", true, Named(&["mutex/", "release/", "name/distinct", "model/", "history/"])),
+        ("exclusive leases", true, Named(&["mutex/", "release/", "name/distinct", "model/random_", "history/"])),
         ("expiry and renewal", true, Named(&["expiry/", "renew/"])),
         ("fencing tokens", true, Named(&["fence/token_", "fence/grant_", "fence/repeated_", "fence/renewal_"])),
         ("waiting", true, Named(&["wait/"])),
@@ -89,8 +89,8 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
         ("FIFO order", profile.order == Order::Fifo, Named(&["wait/waiters_are_served_past", "wait/a_try_does_not_pass"])),
         ("TTL changes", profile.ttl_change != TtlChange::Refused, Needing(Need::TtlChange)),
         ("minimum hold", yes(profile.keep_for), Needing(Need::KeepFor)),
-        ("shared locks", has_readers(backend), Named(&["shared/"])),
-        ("semaphores", fenced, Named(&["semaphore/"])),
+        ("shared locks", has_readers(backend), Named(&["shared/", "model/readers_"])),
+        ("semaphores", fenced, Named(&["semaphore/", "model/permits_"])),
         ("watching several names", facets.observe.is_some(), Needing(Need::OBSERVE)),
         ("downgrades", facets.convert.is_some(), Needing(Need::CONVERT)),
         ("fenced values", fenced, Needing(Need::Fenced)),

@@ -22,6 +22,8 @@ const LONG: &[&str] = &[
     "cancel/dropped_at_every_poll_leaves_nothing",
     "fault/first_look_after_a_pause_fails",
     "model/random_calls_agree_with_the_model",
+    "model/readers_agree_with_the_model",
+    "model/permits_agree_with_the_model",
     "history/contention_under_faults_breaks_no_property",
 ];
 
