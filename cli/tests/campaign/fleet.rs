@@ -10,7 +10,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use leasehold_testkit::Proc;
 
-use super::{Campaign, Outcome, Store, TTL, leasehold};
+use super::{Campaign, Mode, Outcome, Store, TTL, leasehold};
 
 const ACCEPTED: &str = "durability,short-ttl,long-ttl,ttl-change,min-hold,lock-delay,order,notify";
 /// Runs that end between two changes of the URL or the stage, at least.
@@ -75,6 +75,11 @@ fn await_grants(campaign: &Campaign<'_>) {
 impl Store for Fleet {
     fn url(&self) -> String {
         self.url.lock().expect("no thread panics with it").clone()
+    }
+
+    fn modes(&self) -> &'static [Mode] {
+        let has_quorum = self.stores.iter().any(|url| url.contains("+quorum:"));
+        if has_quorum { &[Mode::Permit] } else { &[Mode::Shared, Mode::Permit] }
     }
 
     fn disturb(&self, campaign: &Campaign<'_>) {

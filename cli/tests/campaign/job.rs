@@ -16,9 +16,11 @@ pub(crate) const ID: &str = "ROUNDS_ID";
 pub(crate) const HOLD_MS: &str = "ROUNDS_HOLD_MS";
 /// Set: the job leaves a process behind that goes on as long as it is let.
 pub(crate) const DAEMON: &str = "ROUNDS_DAEMON";
-/// Set: what the job does goes through the fence in this file.
+/// Set: what the job does goes through the fence in the file with this path, followed by the name of its lease.
 pub(crate) const FENCE: &str = "ROUNDS_FENCE";
-/// Set: this is that process.
+/// Set: the job is a reader, and ends each line with `shared`.
+pub(crate) const SHARED: &str = "ROUNDS_SHARED";
+/// Set: this is the process that a job left behind.
 const IS_DAEMON: &str = "ROUNDS_IS_DAEMON";
 
 pub(crate) const BEAT: Duration = Duration::from_millis(5);
@@ -29,9 +31,10 @@ const DAEMON_MAX: Duration = Duration::from_secs(60);
 pub(crate) fn play() {
     let Some(log) = std::env::var_os(LOG) else { return };
     let var = |name: &str| std::env::var(name).expect("set for jobs");
-    let (name, token, id) = (var("LEASEHOLD_NAME"), var("LEASEHOLD_TOKEN"), var(ID));
+    let (name, token, id) = (var("LEASEHOLD_LEASE"), var("LEASEHOLD_TOKEN"), var(ID));
     let mut log = OpenOptions::new().append(true).create(true).open(log).expect("the campaign's log");
-    let fence = std::env::var_os(FENCE);
+    let fence = std::env::var(FENCE).ok().map(|path| path + &name);
+    let mark = if std::env::var_os(SHARED).is_some() { " shared" } else { "" };
     let mut say = |what: &str| {
         let _held;
         let mut what = what;
@@ -43,7 +46,7 @@ pub(crate) fn play() {
             }
         }
         // One write to a file opened for appending: lines are whole and in the order they were made.
-        let line = format!("{name} {token} {id} {what} {}\n", boot_now().as_nanos());
+        let line = format!("{name} {token} {id} {what} {}{mark}\n", boot_now().as_nanos());
         log.write_all(line.as_bytes()).expect("the campaign's log");
     };
     if std::env::var_os(IS_DAEMON).is_some() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use leasehold_conformance::history::{Action, Event, History, Kind};
 
 use super::faults::{Fault, Late};
+use super::modes::Highest;
 use super::{Round, StoreFault, TTL};
 
 /// How a round must not end.
@@ -45,6 +46,7 @@ pub(crate) struct Grant {
     pub(crate) token: u64,
     pub(crate) begun: Duration,
     pub(crate) last: Duration,
+    pub(crate) is_reader: bool,
 }
 
 #[derive(Debug)]
@@ -54,6 +56,7 @@ pub(crate) struct LogLine<'a> {
     pub(crate) id: usize,
     pub(crate) what: &'a str,
     at: Duration,
+    is_reader: bool,
 }
 
 pub(crate) fn lines(log: &str) -> impl Iterator<Item = LogLine<'_>> {
@@ -68,21 +71,22 @@ pub(crate) fn lines(log: &str) -> impl Iterator<Item = LogLine<'_>> {
             id: number(id) as usize,
             what,
             at: Duration::from_nanos(number(at)),
+            is_reader: words.next() == Some("shared"),
         }
     })
 }
 
 /// Everything in the log that must not be: tokens that do not grow, and lines of a job whose name was
 /// begun by a later one before. Where the store forgot its leases, a holder that was not told yet may have tried
-/// to write, if the fence refused it.
+/// to write, if the fence refused it. A reader is compared only with writers.
 pub(crate) fn contradictions(log: &str, store_faults: &[StoreFault]) -> Vec<String> {
-    let mut highest: HashMap<&str, (u64, usize, Duration)> = HashMap::new();
+    let mut highest: Highest<'_, (u64, usize, Duration)> = Highest::default();
     let mut begun: HashMap<usize, Duration> = HashMap::new();
     let mut found = Vec::new();
-    for LogLine { name, token, id, what, at } in lines(log) {
+    for LogLine { name, token, id, what, at, is_reader } in lines(log) {
         let since_begun = *begun.entry(id).or_insert(at);
-        let Some(&(newest, by, since)) = highest.get(name) else {
-            highest.insert(name, (token, id, at));
+        let Some((newest, by, since)) = highest.rival(name, is_reader) else {
+            highest.note(name, is_reader, (token, id, at));
             continue;
         };
         let was_not_told = || store_faults.iter().any(|fault| fault.was_not_told(since_begun, at));
@@ -95,7 +99,7 @@ pub(crate) fn contradictions(log: &str, store_faults: &[StoreFault]) -> Vec<Stri
                 found
                     .push(format!("{name}: round {id} began with {token}, not above {newest} of round {by}"));
             }
-            highest.insert(name, (token.max(newest), id, at));
+            highest.note(name, is_reader, (token, id, at));
         } else if token < newest {
             if what == REFUSED && was_not_told() {
                 continue;
@@ -111,15 +115,14 @@ pub(crate) fn contradictions(log: &str, store_faults: &[StoreFault]) -> Vec<Stri
 /// The log without what holders of old tokens did when the whole machine had just woken: a job may run for an instant
 /// beside the keepers that end it. And when the lines were written that are left out.
 pub(crate) fn without_instants(log: &str, just_woken: impl Fn(Duration) -> bool) -> (String, Vec<Duration>) {
-    let mut highest: HashMap<&str, u64> = HashMap::new();
+    let mut highest = Highest::default();
     let (mut kept, mut dropped) = (String::new(), Vec::new());
     for (text, line) in log.lines().zip(lines(log)) {
-        let newest = highest.entry(line.name).or_default();
-        if line.token < *newest && just_woken(line.at) {
+        if Some(line.token) < highest.rival(line.name, line.is_reader) && just_woken(line.at) {
             dropped.push(line.at);
             continue;
         }
-        *newest = line.token.max(*newest);
+        highest.note(line.name, line.is_reader, line.token);
         kept.push_str(text);
         kept.push('\n');
     }
@@ -145,7 +148,14 @@ pub(crate) fn grants(log: &str) -> Vec<Grant> {
         if line.what == "begin" {
             at.insert(line.id, grants.len());
             let name = line.name.to_owned();
-            grants.push(Grant { name, id: line.id, token: line.token, begun: line.at, last: line.at });
+            grants.push(Grant {
+                name,
+                id: line.id,
+                token: line.token,
+                begun: line.at,
+                last: line.at,
+                is_reader: line.is_reader,
+            });
         } else if let Some(&index) = at.get(&line.id) {
             grants[index].last = grants[index].last.max(line.at);
         }
@@ -155,11 +165,10 @@ pub(crate) fn grants(log: &str) -> Vec<Grant> {
 
 /// Without those whose job began after its successor's: [`contradictions`] judges them.
 pub(crate) fn not_overtaken(grants: &[Grant]) -> Vec<&Grant> {
-    let mut highest: HashMap<&str, u64> = HashMap::new();
+    let mut highest = Highest::default();
     let newest = grants.iter().filter(|grant| {
-        let newest = highest.entry(&grant.name).or_default();
-        *newest = grant.token.max(*newest);
-        grant.token == *newest
+        highest.note(&grant.name, grant.is_reader, grant.token);
+        highest.rival(&grant.name, grant.is_reader) <= Some(grant.token)
     });
     newest.collect()
 }
@@ -187,10 +196,11 @@ pub(crate) fn history(grants: &[&Grant], rounds: &[Round], store_faults: &[Store
     History::of(events.collect()).expect("every grant was asked for once, before it came")
 }
 
-/// Each grant with the one before it of the same name.
+/// Each grant with the one before it of the same name, unless both are readers.
 fn successions(grants: &[Grant]) -> impl Iterator<Item = (&Grant, &Grant)> {
     let mut last: HashMap<&str, &Grant> = HashMap::new();
-    grants.iter().filter_map(move |grant| Some((last.insert(&grant.name, grant)?, grant)))
+    let pairs = grants.iter().filter_map(move |grant| Some((last.insert(&grant.name, grant)?, grant)));
+    pairs.filter(|(before, next)| !(before.is_reader && next.is_reader))
 }
 
 fn round(rounds: &[Round], id: usize) -> Option<&Round> {
@@ -283,7 +293,8 @@ fn a_loss_is_excused_only_by_a_fault_that_can_cost_a_lease_and_only_inside_its_w
     let is_excused = |fault: StoreFault, [spawned, begun, last]: [u64; 3]| {
         let ended = super::faults::Ended { code: LOST, hit: false, late: None, at: None };
         let round = Round { id: 1, hold: TTL, spawned: s(spawned), fault: Fault::None, ended };
-        let grant = Grant { name: "n".to_owned(), id: 1, token: 1, begun: s(begun), last: s(last) };
+        let grant =
+            Grant { name: "n".to_owned(), id: 1, token: 1, begun: s(begun), last: s(last), is_reader: false };
         wrong_ending(&round, Some(&grant), &[fault]).is_none()
     };
     let cut = StoreFault {

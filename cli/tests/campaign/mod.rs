@@ -5,6 +5,7 @@
 //! The jobs append a line whenever they do anything. Who wrote later stands later in the file, so that
 //! the file's order is what happened, whatever anybody's clock says. An overlap is a line of a job
 //! whose name has been begun under a larger token before. (I1, I2, I6; nothing outlives its lease.)
+//! Some rounds are readers, which may overlap each other, or hold a permit of a semaphore: see [`modes`].
 //!
 //! What a campaign cannot pass without, a short one included: all its grants, most of them waited
 //! for, some taken over from a holder that a fault had hit, some held for longer than the ttl, and each kind
@@ -21,6 +22,7 @@ pub(crate) mod faults;
 pub(crate) mod fleet;
 pub(crate) mod job;
 pub(crate) mod judge;
+mod modes;
 pub(crate) mod plan;
 mod probe;
 pub(crate) mod silence;
@@ -36,6 +38,7 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use faults::{Ended, Fault};
 use leasehold_testkit::{Proc, Scratch, boot_now};
+pub(crate) use modes::Mode;
 use plan::Size;
 #[allow(unused_imports, reason = "each store's test uses a part")]
 pub(crate) use store::Meetings;
@@ -77,6 +80,8 @@ pub(crate) struct Campaign<'a> {
     stalls: probe::Stalls,
     /// The store's part has done all that it asserts.
     has_seen_enough: AtomicBool,
+    /// Once true, the result of [`Campaign::has_enough_contention`].
+    was_contended: AtomicBool,
     over: AtomicBool,
     /// What was done to the store.
     store_faults: Mutex<Vec<StoreFault>>,
@@ -102,6 +107,7 @@ impl<'a> Campaign<'a> {
             done: Mutex::default(),
             stalls: probe::Stalls::default(),
             has_seen_enough: AtomicBool::new(false),
+            was_contended: AtomicBool::new(false),
             over: AtomicBool::new(false),
             store_faults: Mutex::default(),
         }
@@ -213,10 +219,37 @@ impl<'a> Campaign<'a> {
         self.store_faults.lock().expect("nobody panics with it").push(fault);
     }
 
-    /// Runs the program again and again for one name, until there were grants enough.
+    /// Whether rounds have waited and shared as often as the verdict demands. That is chance, so a campaign goes on until then.
+    fn has_enough_contention(&self) -> bool {
+        if self.was_contended.load(Ordering::Acquire) {
+            return true;
+        }
+        let log = self.scratch.read("log");
+        // A job may be writing the last line.
+        let grants = judge::grants(&log[..log.rfind('\n').unwrap_or(0)]);
+        let rounds = self.done.lock().expect("no contender panics with it");
+        let is_enough = judge::contended(&grants, &rounds) >= self.size.contended()
+            && modes::Sharing::of(&grants, &rounds).covers(self.store.modes());
+        self.was_contended.fetch_or(is_enough, Ordering::AcqRel);
+        is_enough
+    }
+
+    /// The name and the mode of the round `id`, for a contender that writes to the name `own`.
+    fn lock_of(&self, id: usize, own: usize) -> (String, Mode) {
+        match Some(modes::draw(self.seed, id)).filter(|mode| self.store.modes().contains(mode)) {
+            // The readers of a block meet on one name.
+            Some(Mode::Shared) => (format!("name-{}", id / plan::BLOCK.len() % self.names), Mode::Shared),
+            Some(Mode::Permit) => (modes::SEMAPHORE.to_owned(), Mode::Permit),
+            _ => (format!("name-{own}"), Mode::Exclusive),
+        }
+    }
+
+    /// Runs the program again and again, mostly for one name, until there were grants enough.
     fn contend(&self, name: usize) {
         loop {
-            let enough = self.granted() >= self.size.grants && self.has_seen_enough.load(Ordering::Acquire);
+            let enough = self.granted() >= self.size.grants
+                && self.has_seen_enough.load(Ordering::Acquire)
+                && self.has_enough_contention();
             let id = self.next.fetch_add(1, Ordering::Relaxed);
             if enough || id >= self.size.rounds_max() {
                 return;
@@ -225,7 +258,7 @@ impl<'a> Campaign<'a> {
             let mut rng = Rng::with_seed(self.seed ^ (id as u64) << 20);
             let (hold, fault) = plan::plan(self.seed, id);
             let hold = hold.choose(&mut rng);
-            let round = self.round(id, &format!("name-{name}"), hold, fault, rng);
+            let round = self.round(id, name, hold, fault, rng);
             if self.begun(id).exists() {
                 self.granted.fetch_add(1, Ordering::AcqRel);
             }
@@ -233,7 +266,7 @@ impl<'a> Campaign<'a> {
         }
     }
 
-    fn round(&self, id: usize, name: &str, hold: Duration, fault: Fault, mut rng: Rng) -> Round {
+    fn round(&self, id: usize, name: usize, hold: Duration, fault: Fault, mut rng: Rng) -> Round {
         let with_daemon = rng.u8(..4) == 0;
         let mut command = self.program(id, name, hold, with_daemon);
         let spawned = boot_now();
@@ -247,12 +280,19 @@ impl<'a> Campaign<'a> {
         Round { id, hold, spawned, fault, ended }
     }
 
-    fn program(&self, id: usize, name: &str, hold: Duration, with_daemon: bool) -> Command {
+    fn program(&self, id: usize, name: usize, hold: Duration, with_daemon: bool) -> Command {
+        let (name, mode) = self.lock_of(id, name);
         let errors = std::fs::File::create(self.scratch.join(format!("err-{id}"))).expect("own directory");
         let ttl = format!("{}ms", TTL.as_millis());
         let mut command = leasehold();
+        command.args(["run", "--store", &self.store.url(), "--ttl", &ttl, "--wait", "120s"]);
+        match mode {
+            Mode::Exclusive => {}
+            Mode::Shared => _ = command.arg("--shared").env(job::SHARED, "1"),
+            Mode::Permit => _ = command.args(["--limit", &modes::LIMIT.to_string()]),
+        }
         command
-            .args(["run", "--store", &self.store.url(), "--ttl", &ttl, "--wait", "120s", name, "--"])
+            .args([&name, "--"])
             .arg(std::env::current_exe().expect("this test"))
             .args(["--exact", "job", "--nocapture", "--test-threads=1"])
             .env(job::LOG, self.scratch.join("log"))
@@ -267,7 +307,7 @@ impl<'a> Campaign<'a> {
             command.env(job::DAEMON, "1");
         }
         if self.store.is_fenced() {
-            command.env(job::FENCE, self.scratch.join(format!("fence-{name}")));
+            command.env(job::FENCE, self.scratch.join("fence-"));
         }
         command
     }

@@ -42,6 +42,11 @@ impl Size {
         self.grants < SEVERAL_TIMES
     }
 
+    /// How many grants must have been waited for.
+    pub(crate) fn contended(self) -> usize {
+        self.grants / 3
+    }
+
     /// Gives up after so many rounds: some are killed while they wait, or find no store.
     pub(crate) fn rounds_max(self) -> usize {
         150 + self.grants * 3 / 2

@@ -6,7 +6,7 @@ use fastrand::Rng;
 use leasehold_testkit::boot_now;
 
 use super::faults::Fault;
-use super::{Campaign, Outcome, TTL};
+use super::{Campaign, Mode, Outcome, TTL};
 
 /// The store of a campaign. A new one is a file `tests/long/rounds_<store>.rs`: this trait, and one
 /// ignored test that calls [`Campaign::run`]; `cargo xtask test campaigns` finds it by its name.
@@ -17,6 +17,11 @@ pub(crate) trait Store: Sync {
     /// Names that are contended for.
     fn names(&self) -> usize {
         3
+    }
+
+    /// The modes that rounds may draw. A round that draws another one is exclusive.
+    fn modes(&self) -> &'static [Mode] {
+        &[Mode::Shared, Mode::Permit]
     }
 
     /// How often a whole campaign does each block of [`Campaign::sabotage`], at least.

@@ -7,6 +7,7 @@ use leasehold_conformance::checker;
 
 use super::faults::{Fault, Late};
 use super::judge::{self, Grant, Wrong};
+use super::modes::{self, Sharing};
 use super::{Campaign, Round, StoreFault, TTL, plan};
 
 /// What the log and the rounds showed.
@@ -78,12 +79,15 @@ pub(crate) fn judge(campaign: &Campaign<'_>, took: Duration) -> Outcome {
         found.join("\n"),
         evidence(campaign, &outcome, &log, &found)
     );
+    let beyond = modes::beyond_the_limit(&outcome.grants);
+    assert!(beyond.is_empty(), "seed {seed}: permits beyond the limit: {beyond:?}");
     // The same by the clock that all share: tokens in real time, and nobody believing at once.
     let in_order = judge::not_overtaken(&outcome.grants);
-    let history = judge::history(&in_order, &outcome.rounds, &outcome.store_faults);
+    let exclusive: Vec<&Grant> = in_order.iter().copied().filter(|grant| !grant.is_reader).collect();
+    let history = judge::history(&exclusive, &outcome.rounds, &outcome.store_faults);
     let verdict = checker::judge(&history, checker::Bounds::default());
     assert_eq!(verdict.violations, [], "seed {seed}");
-    assert_eq!(verdict.grants, in_order.len());
+    assert_eq!(verdict.grants, exclusive.len());
     // It takes a grant in the instant before a loss of data. Tokens that fell would overtake nearly every time.
     let forgetting = outcome.store_faults.iter().filter(|fault| fault.forgets).count();
     assert!(outcome.grants.len() - in_order.len() <= forgetting.div_ceil(2), "seed {seed}: tokens fell");
@@ -181,9 +185,12 @@ fn assert_dangers(campaign: &Campaign<'_>, outcome: &Outcome) {
         unreached <= rounds.len() / 8 + given_up,
         "{unreached} rounds gave up, in outages of {outages:.1?}"
     );
-    assert!(contended >= wanted / 3, "only {contended} grants were waited for");
+    assert!(contended >= campaign.size.contended(), "only {contended} grants were waited for");
     assert!(taken_over >= wanted / 20, "only {taken_over} grants were taken over after a fault");
     assert!(beyond >= wanted / 20, "only {beyond} grants were held beyond the ttl");
+    let sharing = Sharing::of(grants, rounds);
+    println!("{sharing:?}");
+    assert!(sharing.covers(campaign.store.modes()), "too little sharing: {sharing:?}");
     let mut hits: BTreeMap<Fault, usize> = BTreeMap::new();
     for round in rounds.iter().filter(|round| round.ended.hit) {
         *hits.entry(round.fault).or_default() += 1;

@@ -13,7 +13,7 @@ use leasehold_testkit::boot_now;
 use leasehold_testkit::proxy::{Direction, Proxy};
 use leasehold_testkit::redis::{Keep, RedisServer, Reply};
 
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault, TTL};
+use crate::campaign::{Campaign, Meetings, Mode, Outcome, Store, StoreFault, TTL};
 
 const NODES: usize = 5;
 const WIPED: &str = "node lost and restarted empty";
@@ -76,6 +76,10 @@ impl Store for Quorum {
 
     fn names(&self) -> usize {
         4
+    }
+
+    fn modes(&self) -> &'static [Mode] {
+        &[Mode::Permit]
     }
 
     fn disturb(&self, campaign: &Campaign<'_>) {

@@ -13,7 +13,7 @@ use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Framing, Proxy};
 
 use crate::campaign::silence::Silence;
-use crate::campaign::{Campaign, Meetings, Outcome, Store, StoreFault};
+use crate::campaign::{Campaign, Meetings, Mode, Outcome, Store, StoreFault};
 
 /// What is done to the server and to the way to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -152,6 +152,10 @@ impl Store for Postgres {
 
     fn names(&self) -> usize {
         4
+    }
+
+    fn modes(&self) -> &'static [Mode] {
+        if self.mode == "advisory" { &[Mode::Permit] } else { &[Mode::Shared, Mode::Permit] }
     }
 
     fn disturb(&self, campaign: &Campaign<'_>) {
