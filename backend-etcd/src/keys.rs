@@ -65,7 +65,8 @@ impl Keys {
 
     /// What the keys of one client's places begin with. A number follows.
     pub(crate) fn own_places(&self, name: &LeaseName, client: &OwnerId, mode: Mode) -> String {
-        let start = if mode == Mode::Shared { self.reader_places(name) } else { self.places(name) };
+        let is_reader = mode == Mode::Shared || leasehold_core::mutant!(EtcdReaderPassesWriter);
+        let start = if is_reader { self.reader_places(name) } else { self.places(name) };
         format!("{start}{}-", tag(client))
     }
 

@@ -57,6 +57,7 @@ fn prove() -> std::process::ExitCode {
     native(Mutant::EtcdNoTombstone, "a late attempt of a released owner is granted", || {
         Box::pin(scenarios::late_first_attempt())
     });
+    proof.found_by(Mutant::EtcdReaderPassesWriter, &["model/readers_agree_with_the_model"]);
     proof.conclude("Etcd")
 }
 

@@ -40,5 +40,13 @@ fn prove() -> std::process::ExitCode {
         "a wait for a lock eats of the ttl",
         lock_wait_eats_the_ttl,
     );
+    proof.found_by(Mutant::PostgresReaderPassesWriter, &["model/readers_agree_with_the_model"]);
+    for defect in [
+        Mutant::PostgresPermitsPassWaiters,
+        Mutant::PostgresLoweredLimitForgetsHolders,
+        Mutant::PostgresPermitReleaseIgnoresOwner,
+    ] {
+        proof.found_by(defect, &["model/permits_agree_with_the_model"]);
+    }
     proof.conclude("Postgres")
 }

@@ -23,6 +23,8 @@ impl State {
     /// The entries that precede the claim's own and conflict with it. All entries precede a claim that has none.
     pub(crate) fn ahead_of(&self, claim: &Claim) -> impl Iterator<Item = &Entry> {
         let entries = self.queue.as_ref().map_or(&[][..], |queue| &queue.data.entries);
+        let passes = leasehold_core::mutant!(RecordLayerReaderPassesWriter) && claim.mode == Mode::Shared;
+        let entries = if passes { &[] } else { entries };
         let (ticket, mode) = (queue_ticket(&claim.owner), claim.mode);
         let earlier = entries.iter().take_while(move |entry| entry.ticket() != ticket);
         earlier.filter(move |entry| conflicts(mode, entry.mode()))

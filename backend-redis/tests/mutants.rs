@@ -64,6 +64,15 @@ fn prove() -> std::process::ExitCode {
         "an attempt that was given up and released is granted when it arrives",
         || runtime.block_on(late_attempt_is_granted()),
     );
+    proof.found_by(Mutant::RedisReaderPassesWriter, &["model/readers_agree_with_the_model"]);
+    for defect in [
+        Mutant::RedisPermitsPassWaiters,
+        Mutant::RedisLoweredLimitForgetsHolders,
+        Mutant::RedisPermitReleaseIgnoresOwner,
+        Mutant::RedisPermitWaiterNeverBlocked,
+    ] {
+        proof.found_by(defect, &["model/permits_agree_with_the_model"]);
+    }
     proof.conclude("Redis")
 }
 

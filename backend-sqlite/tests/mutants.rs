@@ -40,5 +40,6 @@ fn prove() -> std::process::ExitCode {
             })
         },
     );
+    proof.found_by(Mutant::SqliteReaderPassesWriter, &["model/readers_agree_with_the_model"]);
     proof.conclude("Sqlite")
 }

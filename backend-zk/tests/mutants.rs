@@ -43,5 +43,6 @@ fn prove() -> std::process::ExitCode {
     proof.found_natively(Mutant::ZkFloorNotWritten, "a grant lies below a raised floor", || {
         !runtime.block_on(support::scenes::grant_exceeds_a_raised_floor())
     });
+    proof.found_by(Mutant::ZkForceEndsEveryReader, &["model/readers_agree_with_the_model"]);
     proof.conclude("Zk")
 }

@@ -24,6 +24,9 @@ const RUNS_MAX: usize = 3;
 /// For mutants and controls alike. Shorter than a normal run's: many mutants are found by what never comes.
 const LIMITS: Limits = Limits { case: Duration::from_secs(30), patience: Duration::from_millis(300) };
 
+/// Selects the proofs whose mutant or case has this text in its name.
+const FILTER: &str = "LEASEHOLD_TEST_PROOF";
+
 /// A mutation test of one backend. It tracks which mutants were run and which were detected.
 pub struct Proof {
     factory: Factory,
@@ -109,6 +112,9 @@ impl Proof {
         shows: impl Fn(bool) -> Result<Option<String>, String>,
     ) {
         let name = defect.name();
+        if std::env::var(FILTER).is_ok_and(|filter| !name.contains(&filter) && !by.contains(&filter)) {
+            return println!("SKIPPED {name}, {by}: {FILTER} does not select it");
+        }
         for run in 1..=runs {
             plant(None);
             if let Ok(Some(why)) | Err(why) = shows(true) {

@@ -52,7 +52,7 @@ mod prove {
 
     /// Defects of other stores, by the beginning of their names: their own crates show that the cases
     /// find them.
-    const ELSEWHERE: &[&str] = &["Sqlite", "Redis", "Etcd", "Postgres", "Zk"];
+    const ELSEWHERE: &[&str] = &["Sqlite", "Redis", "Etcd", "Postgres", "Zk", "RecordLayer"];
 
     /// Defects that show only in a race between clients: `dev/sim/tests/defects.rs` shows that a search finds them.
     const SIMULATED: &[Mutant] = &[Mutant::CleanUpEndsNewerGrant, Mutant::NoGraceAfterOutage];

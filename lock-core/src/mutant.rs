@@ -417,6 +417,8 @@ mutants! {
     SqliteRenewIgnoresOwner,
     /// SQLite: a raised floor is not written.
     SqliteRaisedFloorIgnored,
+    /// SQLite: a reader is admitted although a writer precedes it in the queue.
+    SqliteReaderPassesWriter,
     /// Redis: a release ends anybody's grant.
     RedisReleaseIgnoresOwner,
     /// Redis: a token is not made of the server's clock.
@@ -451,6 +453,16 @@ mutants! {
     RedisRaisedNamespaceIgnored,
     /// Redis: a resource accepts a token below the highest one.
     RedisFenceAcceptsLower,
+    /// Redis: a reader is admitted although a writer precedes it in the queue.
+    RedisReaderPassesWriter,
+    /// Redis: permits that are owed to waiters are granted.
+    RedisPermitsPassWaiters,
+    /// Redis: a lowered limit does not count the permits above it.
+    RedisLoweredLimitForgetsHolders,
+    /// Redis: the release of a permit ends anybody's grant.
+    RedisPermitReleaseIgnoresOwner,
+    /// Redis: every waiter for permits is told that its turn has come.
+    RedisPermitWaiterNeverBlocked,
     /// etcd: a grant on a shared lease is dated by its own acquire, and joins any lease that has not run out.
     EtcdAnchorOfTheAcquire,
     /// etcd: a name whose time is over stays taken as long as others keep its lease alive.
@@ -481,6 +493,8 @@ mutants! {
     EtcdChunkNeverRetired,
     /// etcd: a name that is to stay taken is freed.
     EtcdKeptIsFreed,
+    /// etcd: a writer's queue entry is stored in the key range that readers ignore.
+    EtcdReaderPassesWriter,
     /// PostgreSQL: the end of a grant is reckoned before the lock of its row is waited for.
     PostgresExpiryFromExcluded,
     /// PostgreSQL: a release ends anybody's grant.
@@ -493,6 +507,14 @@ mutants! {
     PostgresRaisedFloorIgnored,
     /// PostgreSQL: a name that is to stay taken is freed.
     PostgresKeptIsFreed,
+    /// PostgreSQL: a reader is admitted although a writer precedes it in the queue.
+    PostgresReaderPassesWriter,
+    /// PostgreSQL: permits that are owed to waiters are granted.
+    PostgresPermitsPassWaiters,
+    /// PostgreSQL: a lowered limit does not count the permits above it.
+    PostgresLoweredLimitForgetsHolders,
+    /// PostgreSQL: the release of a permit ends anybody's grant.
+    PostgresPermitReleaseIgnoresOwner,
     /// ZooKeeper: a node that another session made for this owner is taken for its grant.
     ZkOldNodeAdopted,
     /// ZooKeeper: a deadline moves as long as the client library has not told of the session's end.
@@ -513,6 +535,10 @@ mutants! {
     ZkFloorNotWritten,
     /// ZooKeeper: a name that is to stay taken is freed.
     ZkKeptIsFreed,
+    /// ZooKeeper: a forced release of one reader ends them all.
+    ZkForceEndsEveryReader,
+    /// Record stores: a reader is admitted although a writer precedes it in the queue.
+    RecordLayerReaderPassesWriter,
 
     // Stalled calls, skewed clocks and facets, in the memory backend.
     /// An acquire reads the record, and then writes without comparing it.

@@ -28,6 +28,18 @@ pub(crate) fn instead_of(name: &str, sql: &str) -> String {
         "release" if leasehold_core::mutant!(PostgresKeptIsFreed) => {
             change_each(2, "WHEN $3 = 0", "WHEN $3 >= 0")
         }
+        "acquire_reader" if leasehold_core::mutant!(PostgresReaderPassesWriter) => {
+            crate::fragments::expand(name, sql, true).replace("substr(e, 14, 1) <> 'r'", "false")
+        }
+        "acquire_permits" if leasehold_core::mutant!(PostgresPermitsPassWaiters) => {
+            change("FILTER (WHERE count <= $9)", "FILTER (WHERE false)")
+        }
+        "acquire_permits" if leasehold_core::mutant!(PostgresLoweredLimitForgetsHolders) => {
+            change("a.owed + GREATEST(", "a.owed + 0 * GREATEST(")
+        }
+        "release_permit" if leasehold_core::mutant!(PostgresPermitReleaseIgnoresOwner) => {
+            change("AND l.owner = $2 AND", "AND $2::bytea IS NOT NULL AND")
+        }
         _ => sql.to_owned(),
     }
 }

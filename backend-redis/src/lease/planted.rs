@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 use leasehold_core::mutant::{Mutant, is_planted};
 
 use crate::lease::scripts::{
-    ACQUIRE, FENCE, FORCE_RELEASE, JOIN, RAISE, RAISE_NAMESPACE, RELEASE, RELEASE_KEEPING, RENEW, Script,
+    ACQUIRE, ACQUIRE_PERMITS, ACQUIRE_READER, FENCE, FORCE_RELEASE, JOIN, RAISE, RAISE_NAMESPACE, RELEASE,
+    RELEASE_KEEPING, RELEASE_PERMIT, RENEW, Script,
 };
 
 /// One patch: of which defect, in which script, what text, and what stands there instead.
@@ -48,6 +49,21 @@ const PATCHES: &[Patch] = &[
     (Mutant::RedisRaisedFloorIgnored, &RAISE, "(floor or inherited) < ARGV[1]", "false"),
     (Mutant::RedisRaisedNamespaceIgnored, &RAISE_NAMESPACE, "redis.call('SET', KEYS[1], ARGV[1])", ""),
     (Mutant::RedisFenceAcceptsLower, &FENCE, "highest and highest > ARGV[1]", "false"),
+    (
+        Mutant::RedisReaderPassesWriter,
+        &ACQUIRE_READER,
+        "if writer and (not at or writer < at) then",
+        "if false then",
+    ),
+    (Mutant::RedisPermitsPassWaiters, &ACQUIRE_PERMITS, "owed = owed + spared", "owed = spared"),
+    (Mutant::RedisLoweredLimitForgetsHolders, &ACQUIRE_PERMITS, "capacity - taken)", "capacity)"),
+    (Mutant::RedisPermitReleaseIgnoresOwner, &RELEASE_PERMIT, "start == ARGV[1]", "start ~= ''"),
+    (
+        Mutant::RedisPermitWaiterNeverBlocked,
+        &JOIN,
+        "return left == math.huge and",
+        "return 0 or left == math.huge and",
+    ),
 ];
 
 /// The patched scripts, beside the hashes of the healthy ones.

@@ -57,7 +57,8 @@ impl Queue {
             let mut words = text.split(' ');
             let (id, owner) = (words.next()?.parse::<i64>().ok()?, OwnerId::from_hex(words.next()?)?);
             let left = words.next()?.parse::<i64>().ok()?.saturating_sub(now_ms);
-            let mode = if words.next() == Some("1") { Mode::Shared } else { Mode::Exclusive };
+            let is_reader = words.next() == Some("1") || leasehold_core::mutant!(SqliteReaderPassesWriter);
+            let mode = if is_reader { Mode::Shared } else { Mode::Exclusive };
             LIVE_MS.contains(&left).then(|| Entry {
                 id,
                 owner,

@@ -21,6 +21,7 @@ const DELETES_AT_ONCE: usize = 256;
 
 fn is_meant(request: &ForceRelease, holder: &Found) -> bool {
     let only = request.fingerprint.as_ref().filter(|_| holder.role().is_reader());
+    let only = only.filter(|_| !leasehold_core::mutant!(ZkForceEndsEveryReader));
     holder.token == request.token && only.is_none_or(|only| *only == holder.place.tag.fingerprint())
 }
 
