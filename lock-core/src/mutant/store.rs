@@ -500,6 +500,10 @@ impl Waiter for DefectiveWaiter {
             self.waiter.wait(seen).await;
         }
     }
+
+    fn is_blocked(&self) -> bool {
+        self.waiter.is_blocked()
+    }
 }
 
 #[async_trait]
