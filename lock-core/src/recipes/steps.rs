@@ -224,14 +224,32 @@ impl StepLog {
         log.refuse_unless_exclusive().await?;
         let found = log.look(job).await;
         if matches!(found, Ok(true) | Err(StepError::OtherJob { .. }))
-            && let Some(mark) = log.read(FINISHED).await?.filter(|mark| !mark.value.is_empty())
-            && mark.value != period.as_bytes()
-            // An earlier release may have replaced the log and left the mark.
-            && log.read(HEAD).await?.is_some_and(|head| head.token <= mark.token)
+            && log.finished_period().await?.is_some_and(|finished| finished != period.as_bytes())
         {
             return log.clear().await;
         }
         found.map(drop)
+    }
+
+    /// Deletes a log that is marked as finished, if `was_reset` accepts its period's label.
+    pub(crate) async fn delete_finished(
+        lease: &Lease,
+        was_reset: impl Fn(&[u8]) -> bool + Send,
+    ) -> Result<(), StepError> {
+        let log = StepLog::new(&lease.client, lease.name(), lease.token(), lease.ttl());
+        match log.finished_period().await? {
+            Some(period) if was_reset(&period) => log.clear().await,
+            _ => Ok(()),
+        }
+    }
+
+    /// The label of the period for which the log is marked as finished.
+    async fn finished_period(&self) -> Result<Option<Vec<u8>>, StepError> {
+        let Some(mark) = self.read(FINISHED).await?.filter(|mark| !mark.value.is_empty()) else {
+            return Ok(None);
+        };
+        // An earlier release may have replaced the log and left the mark.
+        Ok(self.read(HEAD).await?.filter(|head| head.token <= mark.token).map(|_| mark.value))
     }
 
     /// Marks the log as finished, for a job that records `period` before it deletes the log. Public for the CLI.

@@ -6,10 +6,10 @@ use super::period::millis;
 use super::period_keys::Keys;
 use super::period_record::Record;
 use super::{Error, FinishedPeriod, Lock, Schedule};
-use crate::Lease;
 use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 use crate::kit::retry::Retry;
+use crate::{Lease, StepError, StepLog};
 
 /// A reset retries a request for one TTL and this many timeouts, because a single timeout can exceed a short TTL.
 const TIMEOUTS_MAX: u32 = 4;
@@ -29,7 +29,8 @@ impl Lock {
     }
 
     /// Forgets the recorded run of `schedule`, or of all schedules, so that the job runs again. Returns what it forgot.
-    /// A run of an earlier release is forgotten together with any duration or calendar unit.
+    /// A run of an earlier release is forgotten together with any duration or calendar unit. A step log that a
+    /// forgotten run has left is deleted.
     ///
     /// It takes the lock, and so [waits](Lock::wait) for a running job.
     ///
@@ -54,8 +55,7 @@ impl Lock {
             Ok(forgotten)
         };
         let forgotten = forgetting.await;
-        lease.release_unused().await;
-        forgotten
+        end_reset(lease, forgotten, schedule.is_none()).await
     }
 
     /// As [`Lock::reset_periods`], for the [keys](Lock::once_for) whose runs were requested at least `age` ago.
@@ -69,8 +69,7 @@ impl Lock {
         let until = self.now_unix_ms().saturating_sub(millis(age));
         let lease = self.acquire_for_reset().await?;
         let forgotten = self.forget_keys_until(&self.resetter(&lease), until).await;
-        lease.release_unused().await;
-        forgotten
+        end_reset(lease, forgotten, false).await
     }
 
     async fn acquire_for_reset(&self) -> Result<Lease, Error> {
@@ -88,4 +87,26 @@ impl Lock {
     async fn forget_keys_until(&self, writer: &Writer, unix_ms: u64) -> Result<Vec<FinishedPeriod>, Error> {
         Keys::read(self, Some(writer)).await?.remove_until(writer, unix_ms).await
     }
+}
+
+/// Deletes the step log of a forgotten run, whose steps the next run would skip, and releases the lease.
+async fn end_reset(
+    lease: Lease,
+    forgotten: Result<Vec<FinishedPeriod>, Error>,
+    is_all: bool,
+) -> Result<Vec<FinishedPeriod>, Error> {
+    let deleting = async {
+        let runs = forgotten?;
+        let was_reset = |label: &[u8]| {
+            is_all || runs.iter().flat_map(|run| &run.period).any(|period| period.label.as_bytes() == label)
+        };
+        match StepLog::delete_finished(&lease, was_reset).await {
+            Ok(()) => Ok(runs),
+            Err(StepError::Backend(error)) => Err(error.into()),
+            Err(error) => Err(error.into()),
+        }
+    };
+    let forgotten = deleting.await;
+    lease.release_unused().await;
+    forgotten
 }
