@@ -37,6 +37,8 @@ const PACKET_OVERHEAD: usize = 64;
 const TEXT_PER_RECORD: usize = 320;
 /// Beyond this, encoding and parsing literals takes longer than the round trip that they save.
 const TEXT_MAX: usize = 256 << 10;
+/// A larger body goes through a user variable. MariaDB logs a statement's text beside its rows, which would double the binlog.
+const INLINE_MAX: usize = 4 << 10;
 
 fn literal(bytes: impl AsRef<[u8]>) -> String {
     let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
@@ -201,8 +203,12 @@ impl RecordStore for Table {
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
         // A literal has twice the size of its value.
         let parameter = (!self.fit([(key, body)].into_iter())).then_some(&body.bytes[..]);
-        let bytes = if parameter.is_some() { "?".to_owned() } else { literal(&body.bytes) };
-        let sql = self.write_sql(key, expected, body, &bytes);
+        let write = |bytes: &str| self.write_sql(key, expected, body, bytes);
+        let sql = match parameter {
+            Some(_) => write("?"),
+            None if body.bytes.len() <= INLINE_MAX => write(&literal(&body.bytes)),
+            None => format!("SET @body = {}; {}", literal(&body.bytes), write("@body")),
+        };
         Ok(if self.change(sql, parameter).await? > 0 {
             Written::Done(body.id.clone())
         } else {

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use leasehold_core::backend::ConditionalPut;
 use leasehold_core::{
     BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait, refuse_fenced,
 };
@@ -16,7 +17,7 @@ impl Client {
         op: &'static str,
         name: &LeaseName,
         token: Token,
-        change: impl Fn(&mut Values) -> bool + Send + Sync,
+        mut change: impl FnMut(&mut Values) -> bool + Send,
     ) -> Result<Fenced, BackendError> {
         let mark = Some(StoredToken(token));
         let decide = |slot: &mut Slot<Values>| match std::mem::replace(&mut slot.data.mark, mark) {
@@ -44,8 +45,7 @@ impl FencedStore for Client {
     ) -> Result<Fenced, BackendError> {
         refuse_fenced(self.options.name, key, value)?;
         let put = |data: &mut Values| {
-            data.values
-                .insert(key.to_owned(), Value { token: StoredToken(token), base64: STANDARD.encode(value) });
+            data.values.insert(key.to_owned(), stored(value, token));
             true
         };
         self.fence("put", name, token, put).await
@@ -67,4 +67,36 @@ impl FencedStore for Client {
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
         self.fence("purge", name, token, |data| !std::mem::take(&mut data.values).is_empty()).await
     }
+
+    fn conditional(&self) -> Option<&dyn ConditionalPut> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl ConditionalPut for Client {
+    async fn put_if(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        seen: Option<&FencedValue>,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Option<Fenced>, BackendError> {
+        refuse_fenced(self.options.name, key, value)?;
+        let (seen, mut is_unchanged) = (seen.map(|seen| stored(&seen.value, seen.token)), true);
+        let put = |data: &mut Values| {
+            is_unchanged = data.values.get(key) == seen.as_ref();
+            if is_unchanged {
+                data.values.insert(key.to_owned(), stored(value, token));
+            }
+            is_unchanged
+        };
+        let fenced = self.fence("put", name, token, put).await?;
+        Ok(is_unchanged.then_some(fenced))
+    }
+}
+
+fn stored(value: &[u8], token: Token) -> Value {
+    Value { token: StoredToken(token), base64: STANDARD.encode(value) }
 }

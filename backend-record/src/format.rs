@@ -205,7 +205,7 @@ pub(crate) struct Values {
     pub(crate) values: BTreeMap<String, Value>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Value {
     pub(crate) token: StoredToken,
     pub(crate) base64: String,

@@ -13,6 +13,8 @@ pub use async_trait::async_trait;
 
 pub use crate::contract::admission::Permits;
 pub use crate::contract::audit::{AUDIT_RECORDS_MAX, AuditLog};
+#[doc(hidden)]
+pub use crate::contract::backend::ConditionalPut;
 pub use crate::contract::backend::{
     FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
     LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,

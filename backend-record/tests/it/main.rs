@@ -4,6 +4,7 @@ mod distance;
 mod endurance;
 mod golden;
 mod joint;
+mod keys;
 mod link;
 mod readers;
 mod standby;

@@ -28,6 +28,8 @@ pub(crate) struct Contents {
     /// Runs in every request, after it has taken the store's time.
     pub(crate) during_request: Option<Hook>,
     pub(crate) requests: usize,
+    /// What a row log would hold: each record before and after its change.
+    pub(crate) logged_bytes: usize,
     /// Connections that were opened in another generation never answer a read.
     pub(crate) generation: u32,
     /// Nor do reads of this key.
@@ -47,6 +49,8 @@ impl Contents {
         if self.records.get(key).map(|(version, _)| version.as_str()) != expected {
             return false;
         }
+        self.logged_bytes +=
+            self.records.get(key).into_iter().chain(&new).map(|it| it.1.len()).sum::<usize>();
         match new {
             Some(new) => self.records.insert(key.to_owned(), new),
             None => self.records.remove(key),

@@ -475,6 +475,27 @@ pub trait FencedStore: Debug + Send + Sync {
     /// # Cancel safety
     /// If the future is dropped, the values may be gone. The high-water mark is never lowered.
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError>;
+
+    /// Offered by a store in which [`FencedStore::advance`] rewrites all of a name's values.
+    #[doc(hidden)]
+    fn conditional(&self) -> Option<&dyn ConditionalPut> {
+        None
+    }
+}
+
+/// A write that needs no [`FencedStore::advance`] before its read.
+#[doc(hidden)]
+#[async_trait]
+pub trait ConditionalPut: Send + Sync {
+    /// As [`FencedStore::put`], if the key still has the value that was `seen`. `None` if it has another one.
+    async fn put_if(
+        &self,
+        name: &LeaseName,
+        key: &str,
+        seen: Option<&FencedValue>,
+        value: &[u8],
+        token: Token,
+    ) -> Result<Option<Fenced>, BackendError>;
 }
 
 /// The result of a fencing check.

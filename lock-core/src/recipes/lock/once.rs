@@ -436,7 +436,7 @@ impl OncePer {
                 self.forget_after.map(|age| self.lock.now_unix_ms().saturating_add(millis(age)));
             let entry =
                 Entry { key: period.label, requested_unix_ms: self.requested_unix_ms, expires_unix_ms };
-            return Keys::read(&self.lock, Some(writer)).await?.add(writer, entry).await;
+            return Keys::add(&self.lock, writer, entry).await;
         }
         let shift = self
             .offset

@@ -6,6 +6,9 @@
 //!
 //! A change writes the pages, the index and the list in that order, and a reader takes the opposite order. So neither a
 //! crash nor a concurrent change hides a key.
+//!
+//! On a record store, raising a mark rewrites its value. A run there swaps the index and the list instead, and leaves the keys
+//! that drop out of the list in the index, until enough have gathered to move them together.
 
 use std::collections::HashSet;
 
@@ -21,6 +24,8 @@ use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 
 const FORMAT: u32 = 1;
+/// Keys that wait in the index for their move to the pages. Each may go to another page, so more would slow that run down.
+const WAITING_MAX: usize = 16;
 
 #[derive(Default, Serialize, Deserialize)]
 struct Index {
@@ -54,12 +59,16 @@ impl<'a> Keys<'a> {
             }
             None => (list.await?, index.await?),
         };
+        Ok(Self::of(lock, writer, list, index))
+    }
+
+    fn of(lock: &'a Lock, writer: Option<&Writer>, list: Record, index: Index) -> Self {
         let seed = writer.filter(|_| index.seed == 0).map_or(index.seed, |writer| writer.token.get());
         let latest = with_dropped(list.into_keys(), index.latest);
         let deletion_unix_ms = writer.map_or(0, |writer| lock.deletion_time(writer.token, &latest));
         let pages =
             Pages { lock, count: index.pages, seed, now_unix_ms: lock.now_unix_ms(), deletion_unix_ms };
-        Ok(Keys { latest, pages })
+        Keys { latest, pages }
     }
 
     pub(super) async fn contains(mut self, key: &str) -> Result<bool, Error> {
@@ -86,10 +95,36 @@ impl<'a> Keys<'a> {
         Ok((is_spent && self.pages.count == indexed).then_some(indexed))
     }
 
-    pub(super) async fn add(mut self, writer: &Writer, entry: Entry) -> Result<(), Error> {
+    pub(super) async fn add(lock: &'a Lock, writer: &Writer, entry: Entry) -> Result<(), Error> {
+        if Self::add_by_swaps(lock, writer, &entry).await? {
+            return Ok(());
+        }
+        Self::read(lock, Some(writer)).await?.with(entry).write(writer).await
+    }
+
+    /// False if the store cannot swap, keys have to move, or a former holder has written meanwhile.
+    async fn add_by_swaps(lock: &'a Lock, writer: &Writer, entry: &Entry) -> Result<bool, Error> {
+        let (list, index) = (lock.stored(RecordKind::KeyList)?, lock.stored(RecordKind::KeyIndex)?);
+        if !list.can_swap() {
+            return Ok(false);
+        }
+        let (old_list, old_index) = join(list.peek(writer), index.peek(writer)).await;
+        let (old_list, old_index) = (old_list?, old_index?);
+        let keys =
+            Self::of(lock, Some(writer), list.parse(old_list.as_ref())?, index.parse(old_index.as_ref())?);
+        let mut keys = keys.with(entry.clone());
+        let (..=WAITING_MAX, Some(new_list)) = keys.fill_list() else { return Ok(false) };
+        let Keys { latest, pages } = keys;
+        let new_index = Index { format: FORMAT, pages: pages.count, seed: pages.seed, latest }.to_text();
+        Ok(new_index.len() <= FENCED_VALUE_BYTES_MAX
+            && index.swap(writer, old_index.as_ref(), &new_index).await?
+            && list.swap(writer, old_list.as_ref(), &new_list).await?)
+    }
+
+    fn with(mut self, entry: Entry) -> Self {
         self.latest.retain(|known| known.key != entry.key);
         self.latest.push(entry);
-        self.write(writer).await
+        self
     }
 
     pub(super) async fn remove(mut self, writer: &Writer, key: &str) -> Result<Vec<FinishedPeriod>, Error> {
@@ -113,16 +148,21 @@ impl<'a> Keys<'a> {
         self.write(writer).await.map(|()| removed)
     }
 
-    async fn write(self, writer: &Writer) -> Result<(), Error> {
-        let Keys { latest: mut older, mut pages } = self;
-        older.retain(|entry| entry.counts_at(pages.deletion_unix_ms));
-        let mut leaving = older.len().saturating_sub(Schedule::KEYS_MAX);
-        let list = loop {
-            match Record::of_keys(&older[leaving..]).into_text() {
+    /// Drops expired keys. Returns how many of the oldest do not fit into the list, and the list of the others.
+    fn fill_list(&mut self) -> (usize, Option<Vec<u8>>) {
+        self.latest.retain(|entry| entry.counts_at(self.pages.deletion_unix_ms));
+        let mut leaving = self.latest.len().saturating_sub(Schedule::KEYS_MAX);
+        loop {
+            match Record::of_keys(&self.latest[leaving..]).into_text() {
                 Some(text) if text.len() > FENCED_VALUE_BYTES_MAX => leaving += 1,
-                list => break list,
+                list => return (leaving, list),
             }
-        };
+        }
+    }
+
+    async fn write(mut self, writer: &Writer) -> Result<(), Error> {
+        let (leaving, list) = self.fill_list();
+        let Keys { latest: mut older, mut pages } = self;
         let latest = older.split_off(leaving);
         if !mutant!(OlderKeysAreDropped) {
             pages.insert(writer, older).await?;

@@ -7,7 +7,7 @@ use super::{Error, InvalidLock, Lock, names_of};
 use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 use crate::kit::names::Names;
-use crate::{BackendError, Effect, FencedStore, LeaseClient, LeaseName, Mode};
+use crate::{BackendError, Effect, FencedStore, FencedValue, LeaseClient, LeaseName, Mode};
 
 const KEY: &str = "done";
 const OP: &str = "once_per";
@@ -58,6 +58,31 @@ impl Stored<'_> {
             }
             None => self.client.bounded(OP, Effect::None, get()).await?,
         };
+        self.parse(found.as_ref())
+    }
+
+    pub(super) fn can_swap(&self) -> bool {
+        self.values.conditional().is_some()
+    }
+
+    /// Reads for a [swap](Self::swap), and leaves the mark as it is.
+    pub(super) async fn peek(&self, writer: &Writer) -> Result<Option<FencedValue>, BackendError> {
+        self.retrying(writer, || self.values.get(&self.name, KEY)).await
+    }
+
+    /// Writes `text` if the value is still the one that was `seen`, and returns whether it was.
+    pub(super) async fn swap(
+        &self,
+        writer: &Writer,
+        seen: Option<&FencedValue>,
+        text: &[u8],
+    ) -> Result<bool, Error> {
+        let Some(values) = self.values.conditional() else { return Ok(false) };
+        let put = self.retrying(writer, || values.put_if(&self.name, KEY, seen, text, writer.token)).await?;
+        Ok(put.map(|fenced| fenced.accepted()).transpose()?.is_some())
+    }
+
+    pub(super) fn parse<T: Content>(&self, found: Option<&FencedValue>) -> Result<T, Error> {
         let Some(found) = found else { return Ok(T::default()) };
         let content = serde_json::from_slice(&found.value).ok().and_then(T::understood);
         Ok(content.ok_or_else(|| self.client.unreadable(&self.name))?)
