@@ -149,6 +149,7 @@ impl LeaseBackend for EtcdBackend {
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.movable = Some(self);
+        facets.sweep = Some(self);
         facets.observe = Some(self);
         facets.convert = Some(self);
         facets

@@ -25,19 +25,21 @@ impl Movable for EtcdBackend {
     }
 
     fn fenced_names(&self) -> NameStream<'_> {
+        paged_names(|after| self.marked_after(after))
+    }
+}
+
+impl EtcdBackend {
+    pub(crate) async fn marked_after(&self, after: String) -> Result<Vec<String>, BackendError> {
         const OP: &str = "fenced_names";
         let link = &self.store.link;
-        paged_names(move |after| async move {
-            let start = self.store.keys.marks();
-            // A range comes in the order of its keys.
-            let options = GetOptions::new()
-                .with_range(end_of(&start))
-                .with_limit(Page::LIMIT_MAX as i64)
-                .with_keys_only();
-            let from = format!("{start}{after}\0");
-            let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
-            let key = |kv: &KeyValue| Some(kv.key_str().ok()?.strip_prefix(&*start)?.to_owned());
-            read.kvs().iter().map(|kv| key(kv).ok_or_else(|| corrupt(OP, "key of a fencing mark"))).collect()
-        })
+        let start = self.store.keys.marks();
+        // A range comes in the order of its keys.
+        let options =
+            GetOptions::new().with_range(end_of(&start)).with_limit(Page::LIMIT_MAX as i64).with_keys_only();
+        let from = format!("{start}{after}\0");
+        let read = link.get(OP, link.give_up(Duration::MAX), &from, Some(options)).await?;
+        let key = |kv: &KeyValue| Some(kv.key_str().ok()?.strip_prefix(&*start)?.to_owned());
+        read.kvs().iter().map(|kv| key(kv).ok_or_else(|| corrupt(OP, "key of a fencing mark"))).collect()
     }
 }

@@ -64,7 +64,7 @@ pub fn rights_sql(namespace: &Namespace, account: &str) -> String {
         None => quoted(account),
     };
     format!(
-        "-- Only `leasehold gc` needs DELETE.\nGRANT SELECT, INSERT, UPDATE, DELETE ON `{}` TO {account};\n",
+        "-- Only the removal of unused records needs DELETE.\nGRANT SELECT, INSERT, UPDATE, DELETE ON `{}` TO {account};\n",
         namespace.table()
     )
 }

@@ -22,6 +22,7 @@ use crate::conn::session::Session;
 use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
 use crate::lease::calls::{keep_micros, raised};
 use crate::lease::record::{Look, get};
+use crate::lease::upkeep::{KEPT_FOR, collect_all};
 use crate::statements::{Literal, in_schema};
 
 /// Waits for every statement that writes leases and began before; blocks those that come meanwhile. First the table that
@@ -138,7 +139,7 @@ impl LeaseAdmin for PostgresBackend {
     }
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        crate::lease::upkeep::collect_all(&self.store).await
+        collect_all(&self.store, KEPT_FOR).await
     }
 
     async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
@@ -150,21 +151,21 @@ impl LeaseAdmin for PostgresBackend {
         Ok(Some(get::<i64>(OP, row, "names")?.unsigned_abs()))
     }
 
-    /// Needs `DELETE` on the table `fence`, which [`rights_sql`](crate::rights_sql) does not grant.
+    /// Needs `DELETE` on the table `fence`, which the roles of earlier releases lack.
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         const OP: &str = "forget_fenced";
         let store = &self.store;
         let text = store.statements.fence_forget.with(&[Literal::Name(name), Literal::Token(mark)]);
         let run = async |session: &mut Session| {
             let mut answer = session.run_to_commit(OP, &text).await;
-            // The usual message points to the printed grants, which lack this one.
+            // A role may have all the grants that an earlier release printed.
             if let Err(failure) = &mut answer
                 && failure.error.kind() == ErrorKind::PermissionDenied
             {
                 let schema = store.config.namespace.as_str();
                 let message = format!(
                     "this role may not remove high-water marks; nothing was changed. Use the tables' owner, or grant \
-                     DELETE on {schema}.fence in addition to the grants of `leasehold init --print --role ROLE`"
+                     DELETE on {schema}.fence, as `leasehold init --print --role ROLE` shows"
                 );
                 failure.error = ERRORS.refused(OP, ErrorKind::PermissionDenied, message);
             }

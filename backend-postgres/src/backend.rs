@@ -139,8 +139,7 @@ impl PostgresBackend {
     /// Collects rows that are free and were granted longer ago than `kept_for`, for tests.
     #[doc(hidden)]
     pub async fn collect(&self, kept_for: Duration) -> Result<(), BackendError> {
-        while crate::lease::upkeep::pass(&self.store, kept_for).await? {}
-        Ok(())
+        crate::lease::upkeep::collect_all(&self.store, kept_for).await.map(drop)
     }
 }
 
@@ -195,6 +194,7 @@ impl LeaseBackend for PostgresBackend {
         facets.grants_permits = self.store.has_modes();
         facets.member = Some(self);
         facets.movable = Some(self);
+        facets.sweep = Some(self);
         facets.observe = Some(self);
         facets
     }

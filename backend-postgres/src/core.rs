@@ -21,13 +21,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
-use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
 
 use crate::conn::connector::Connector;
@@ -70,17 +69,6 @@ pub(crate) struct Budget {
     pub(crate) warming: Flag,
 }
 
-/// Where the collection of free rows is ([`crate::lease::upkeep`]).
-#[derive(Debug, Default)]
-pub(crate) struct Upkeep {
-    pub(crate) grants: AtomicU32,
-    pub(crate) running: Flag,
-    /// The server's estimate of the rows, when this client connected.
-    pub(crate) names: AtomicI64,
-    /// The last name that was walked over.
-    pub(crate) after: Mutex<String>,
-}
-
 /// What all clones of a backend share.
 pub(crate) struct Store {
     pub(crate) config: Arc<PostgresConfig>,
@@ -97,7 +85,6 @@ pub(crate) struct Store {
     pub(crate) lacks_heartbeats: AtomicBool,
     /// The tables had no column `queue` when this client looked.
     pub(crate) lacks_queue: AtomicBool,
-    pub(crate) upkeep: Upkeep,
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
@@ -128,7 +115,6 @@ impl Store {
             listener_calls: ListenerCalls::default(),
             lacks_heartbeats: AtomicBool::new(false),
             lacks_queue: AtomicBool::new(false),
-            upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
             // Overdue calls always leave one for the next try.
             renewals: Pool::new(Purpose::Renewals, overdue::POOLED_MAX + 1),

@@ -20,6 +20,7 @@ mod member;
 mod movable;
 mod schema;
 mod statements;
+mod sweep;
 mod sys;
 mod wait;
 pub mod xact;

@@ -13,7 +13,6 @@ use crate::conn::session::{ADVISORY_SESSIONS, Session};
 use crate::conn::tls::{Tunnel, sqlx_has_tls};
 use crate::core::Store;
 use crate::error::{ERRORS, behind_pooler};
-use crate::lease::upkeep;
 use crate::{ConfigError, Host, Mode, Pooler, PostgresConfig, Secret};
 
 /// How long closing waits for calls, logins, the listener and TLS relays to end in order.
@@ -82,7 +81,6 @@ impl Store {
     /// Ends all connections in order.
     pub(crate) async fn close(self: &Arc<Self>) {
         self.entries.flush(&self.context).await;
-        upkeep::before_close(self).await;
         self.conn.close();
         self.hub.close();
         self.bells.clear();

@@ -15,13 +15,16 @@ impl Movable for PostgresBackend {
     }
 
     fn fenced_names(&self) -> NameStream<'_> {
+        paged_names(|after| self.marked_after(after))
+    }
+}
+
+impl PostgresBackend {
+    pub(crate) async fn marked_after(&self, after: String) -> Result<Vec<String>, BackendError> {
         const OP: &str = "fenced_names";
         let store = &self.store;
-        paged_names(move |after| async move {
-            let query =
-                || store.statements.fence_names.query().bind(after.clone()).bind(Page::LIMIT_MAX as i64);
-            let rows = store.call(OP, Does::Read, query).await?;
-            rows.iter().map(|row| get(OP, row, "name")).collect()
-        })
+        let query = || store.statements.fence_names.query().bind(after.clone()).bind(Page::LIMIT_MAX as i64);
+        let rows = store.call(OP, Does::Read, query).await?;
+        rows.iter().map(|row| get(OP, row, "name")).collect()
     }
 }

@@ -115,7 +115,6 @@ async fn usable(
     give_up: BootTime,
 ) -> Result<Found, BackendError> {
     let mut found = Found::look(op, store, purpose, give_up).await?;
-    store.upkeep.names.store(found.names, Ordering::Relaxed);
     if let Some(what) = found.judge(op)? {
         let is_absent = !TABLES.iter().any(|table| found.has(table));
         if is_absent && !store.context.may_create() && store.config.schema == SchemaMode::Auto {
@@ -207,8 +206,6 @@ struct Found {
     has_queue: bool,
     /// Whether this role may alter the tables.
     is_owner: bool,
-    /// The server's estimate of the rows of leases.
-    names: i64,
     /// Rows of `meta`, where they may be read.
     version: Option<i64>,
     floor: Option<i64>,
@@ -236,7 +233,6 @@ impl Found {
             foreign: get(op, row, "foreign_objects")?,
             has_queue: get(op, row, "has_queue")?,
             is_owner: get(op, row, "is_owner")?,
-            names: get(op, row, "names")?,
             version: get(op, row, "version")?,
             floor: get(op, row, "floor")?,
             namespace: store.config.namespace.as_str().to_owned(),

@@ -15,31 +15,29 @@ use crate::format::{Data, Lease, META, Meta, Queue, StoredToken, Values};
 use crate::pool::Does;
 use crate::scan::Scan;
 
-/// Which free names a collection removes.
-#[derive(Clone, Copy)]
-pub(crate) enum Sweep {
-    All,
-    /// In the background: those with a token up to this one. It spares the notes of forced releases, records that another
-    /// program uses, and half of the connections.
-    UpTo(Token),
-}
-
 impl Call<'_> {
-    /// Deletes the records of the free names among `names`, and returns their number. Unreadable records stay.
-    pub(crate) async fn collect_leases(
+    /// The records of the free names among `names`, after raising the floor to their tokens. Unreadable records are left out.
+    ///
+    /// With an `age`, so are more recent grants, the notes of forced releases, and records that another program uses.
+    pub(crate) async fn free_leases(
         &mut self,
         names: &[LeaseName],
-        sweep: Sweep,
-    ) -> Result<u64, BackendError> {
-        let (mut free, connections) = (Vec::new(), self.client.options.connections);
+        age: Option<Duration>,
+    ) -> Result<Vec<Slot<Lease>>, BackendError> {
+        let mut free = Vec::new();
+        if names.is_empty() {
+            return Ok(free);
+        }
         for (name, raw) in names.iter().zip(self.read_many(names.iter().map(Lease::key).collect()).await?) {
             let is_foreign = raw.foreign.is_some();
             let Ok(seen) = self.judge(name, Some(raw)) else { continue };
             let Lease { token, revoked, .. } = &seen.slot.data;
-            let is_due = match sweep {
-                Sweep::All => true,
-                Sweep::UpTo(old) => !is_foreign && revoked.is_none() && *token <= Some(StoredToken(old)),
-            };
+            let since_us = seen.clock_us(self.client).abs_diff(token.map_or(0, |token| token.0.native()));
+            // The clean-up takes these leases itself.
+            let is_spent = matches!(RecordKind::of(name), Some(RecordKind::Limit | RecordKind::Clock));
+            let is_due = age.is_none_or(|age| {
+                !is_foreign && revoked.is_none() && (is_spent || Duration::from_micros(since_us) >= age)
+            });
             if is_due && seen.live().is_none() {
                 free.push(seen.slot);
             }
@@ -52,12 +50,17 @@ impl Call<'_> {
             })
             .await?;
         }
-        let at_once = if matches!(sweep, Sweep::All) { connections } else { connections.div_ceil(2) };
-        self.delete_all(free, at_once).await
+        Ok(free)
     }
 
-    async fn collect_queues(&mut self, names: &[LeaseName]) -> Result<u64, BackendError> {
+    pub(crate) async fn empty_queues(
+        &mut self,
+        names: &[LeaseName],
+    ) -> Result<Vec<Slot<Queue>>, BackendError> {
         let mut empty = Vec::new();
+        if names.is_empty() {
+            return Ok(empty);
+        }
         for raw in self.read_many(names.iter().map(Queue::key).collect()).await? {
             let Ok(mut queue) = self.decode(Some(raw)) else { continue };
             self.client.prune(&mut queue);
@@ -65,11 +68,15 @@ impl Call<'_> {
                 empty.push(queue);
             }
         }
-        self.delete_all(empty, self.client.options.connections).await
+        Ok(empty)
     }
 
     /// Deletes the records that are unchanged, and returns their number.
-    async fn delete_all<T: Data>(&self, slots: Vec<Slot<T>>, at_once: usize) -> Result<u64, BackendError> {
+    pub(crate) async fn delete_all<T: Data>(
+        &self,
+        slots: Vec<Slot<T>>,
+        at_once: usize,
+    ) -> Result<u64, BackendError> {
         let (mut deletions, mut removed) = (FuturesUnordered::new(), 0);
         for slot in slots {
             if deletions.len() >= at_once {
@@ -138,10 +145,12 @@ impl LeaseAdmin for Client {
         let (mut leases, mut queues) = (Scan::of::<Lease>("", None), Scan::of::<Queue>("", None));
         let mut removed = 0;
         while let names @ [_, ..] = &call.next_names(&mut leases).await?[..] {
-            removed += call.collect_leases(names, Sweep::All).await?;
+            let free = call.free_leases(names, None).await?;
+            removed += call.delete_all(free, self.options.connections).await?;
         }
         while let names @ [_, ..] = &call.next_names(&mut queues).await?[..] {
-            call.collect_queues(names).await?;
+            let empty = call.empty_queues(names).await?;
+            call.delete_all(empty, self.options.connections).await?;
         }
         Ok(removed)
     }

@@ -8,7 +8,6 @@ use leasehold_core::{
     Facets, Grant, Inspection, LeaseBackend, LeaseName, Mode, Observe, Profile, ReleaseRequest, Released,
     RenewAnswer, Renewal, Waiter, Watcher, async_trait,
 };
-use parking_lot::Mutex;
 
 use crate::call::Client;
 use crate::error::StoreError;
@@ -17,14 +16,13 @@ use crate::observe::RecordWatcher;
 use crate::options::Options;
 use crate::pool::{Connect, Connection, Does};
 use crate::store::RecordStore;
-use crate::upkeep::Upkeep;
 use crate::wait::RecordWaiter;
 
 const CLOSE_WITHIN: Duration = Duration::from_millis(500);
 
 /// Leases in a [`RecordStore`].
 #[derive(Clone, Debug)]
-pub struct RecordBackend(Arc<Client>, Arc<Mutex<Upkeep>>);
+pub struct RecordBackend(Arc<Client>);
 
 impl RecordBackend {
     /// Connects to a store. `connect` opens one connection, and is called whenever another is needed.
@@ -90,7 +88,7 @@ impl RecordBackend {
             let connecting = connect();
             Box::pin(async { Ok(Box::new(connecting.await?) as Connection) })
         });
-        Ok(RecordBackend(Arc::new(Client::new(options, context, connect)), Arc::default()))
+        Ok(RecordBackend(Arc::new(Client::new(options, context, connect))))
     }
 }
 
@@ -109,9 +107,6 @@ impl LeaseBackend for RecordBackend {
         } else {
             call.acquire(request).await?
         };
-        if let Attempt::Granted(grant) = &attempt {
-            crate::upkeep::after_grant(&self.0, &self.1, grant.token);
-        }
         Ok(attempt)
     }
 
@@ -151,6 +146,7 @@ impl LeaseBackend for RecordBackend {
         if client.options.can_list {
             facets.admin = Some(client);
             facets.movable = Some(client);
+            facets.sweep = client.options.can_delete.then_some(client);
         }
         facets
     }

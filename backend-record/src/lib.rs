@@ -31,7 +31,7 @@ mod renew;
 mod scan;
 mod stalls;
 mod store;
-mod upkeep;
+mod sweep;
 mod verify;
 mod wait;
 mod watch;

@@ -23,7 +23,8 @@ pub struct Options {
     /// not look for free names. Default: yes.
     pub can_delete: bool,
     /// Whether clients delete the records of old free names in the background, if they can list and delete. Turn it off if
-    /// other programs may own those records. Default: yes.
+    /// other programs may own those records. Clients then remove only leasehold's own fenced records, and only on a timer.
+    /// Default: yes.
     pub collects_in_background: bool,
     /// Whether [`RecordStore::watch`](crate::RecordStore::watch) is implemented. Default: no.
     pub can_watch: bool,

@@ -105,6 +105,6 @@ impl Scan {
 }
 
 /// The smallest key that follows `key`. Names have no control characters, and some stores refuse a zero byte.
-fn after(key: &str) -> String {
+pub(crate) fn after(key: &str) -> String {
     format!("{key} ")
 }

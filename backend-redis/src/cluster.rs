@@ -157,16 +157,6 @@ impl Cluster {
         self.store_at("waiter", places.nodes.get(usize::from(places.owner(slot)))?, false).ok()
     }
 
-    /// The primaries that this client has called, each with its first slot.
-    pub(crate) fn used_primaries(&self) -> Vec<(u16, Arc<Store>)> {
-        let (places, mut seen) = (self.places(), BTreeSet::new());
-        let used = |slot| {
-            let node = places.nodes.get(usize::from(places.owner(slot)))?;
-            Some((slot, Arc::clone(self.stores.lock().as_ref()?.get(&(node.clone(), false))?)))
-        };
-        (0..SLOTS).filter(|slot| seen.insert(places.owner(*slot))).filter_map(used).collect()
-    }
-
     /// The node that imports a slot, if the error is an `ASK`.
     pub(crate) fn importing(&self, slot: u16, error: &BackendError) -> Option<Arc<Store>> {
         let (places, (host, port)) = (self.places(), asked_node(error)?);
@@ -193,8 +183,13 @@ impl Cluster {
             self.look(op).await?;
         }
         let places = self.places();
-        let owners: BTreeSet<u16> = places.owners.iter().copied().collect();
-        let nodes = owners.iter().map(|owner| places.nodes.get(usize::from(*owner)));
+        // In the order of their slots, which is the same for all clients.
+        let mut seen = BTreeSet::new();
+        let nodes = places
+            .owners
+            .iter()
+            .filter(|owner| seen.insert(**owner))
+            .map(|owner| places.nodes.get(usize::from(*owner)));
         nodes.map(|node| self.store_at(op, node.ok_or_else(|| without_owner(op))?, false)).collect()
     }
 

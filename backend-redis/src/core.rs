@@ -22,7 +22,7 @@
 //!   and [`Store::confirmed`] asks the Sentinels.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::WithoutSecret as _;
@@ -32,7 +32,6 @@ use leasehold_core::{
     BackendContext, BackendError, BootTime, ErrorKind, OwnerId, QueueEntries, queue_ticket,
 };
 use redis::{Cmd, Value};
-use tokio::task::AbortHandle;
 
 use crate::RedisConfig;
 use crate::conn::connector::{Connector, Purpose};
@@ -78,8 +77,6 @@ pub(crate) struct Store {
     /// Names the backend's [inbox](Keys::inbox). A cluster uses that of its first store on all nodes.
     pub(crate) client_id: String,
     pub(crate) listings: Listings,
-    /// The task that removes old floors, from the first grant on. A cluster has one, in its first store.
-    pub(crate) sweeper: OnceLock<AbortHandle>,
     pub(crate) renewals: Link,
     calls: PerRuntime<Arc<Link>>,
     /// For the calls of runtimes beyond [`per_runtime::RUNTIMES_MAX`].
@@ -132,7 +129,6 @@ impl Store {
             entries: Arc::default(),
             client_id: queue_ticket(&OwnerId::random()),
             listings: Listings::default(),
-            sweeper: OnceLock::new(),
             renewals: Link::default(),
             calls: PerRuntime::default(),
             shared: Arc::default(),
@@ -499,24 +495,11 @@ impl Store {
 
     /// Ends all connections.
     pub(crate) fn close(&self) {
-        self.stop_sweeping();
         self.conn.close();
         self.hub.close();
         self.renewals.close();
         self.shared.close();
         self.calls.take().iter().for_each(|link| link.close());
-    }
-
-    fn stop_sweeping(&self) {
-        if let Some(sweeper) = self.sweeper.get() {
-            sweeper.abort();
-        }
-    }
-}
-
-impl Drop for Store {
-    fn drop(&mut self) {
-        self.stop_sweeping();
     }
 }
 

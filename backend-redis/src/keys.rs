@@ -118,11 +118,6 @@ impl Keys {
         format!("{}m", self.prefix)
     }
 
-    /// The cursor of the sweep over the server whose first slot this is.
-    pub(crate) fn sweep_cursor(&self, slot: u16) -> String {
-        format!("{}:sweep", self.namespace_in(slot))
-    }
-
     /// A key of this slot and a channel that no name has, since no encoded name has a question mark.
     pub(crate) fn probe(&self, slot: u16) -> (String, String) {
         let tag =

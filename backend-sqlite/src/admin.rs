@@ -2,6 +2,7 @@
 
 mod member;
 mod movable;
+mod sweep;
 
 use std::sync::Arc;
 

@@ -93,11 +93,10 @@ impl SqliteBackend {
         self.store.counters()
     }
 
-    /// Scans the next batch of names and deletes rows that are not held, as grants do periodically.
+    /// Deletes the rows that are not held.
     #[doc(hidden)]
     pub async fn collect(&self) -> Result<(), BackendError> {
-        let file = self.store.file("collect").await?;
-        upkeep::pass(&self.store, &file, 0).await
+        upkeep::collect_all(&self.store).await.map(drop)
     }
 
     /// The id of the clock that rows are dated by.
@@ -146,7 +145,6 @@ impl LeaseBackend for SqliteBackend {
                     // A grant in a file that is gone from its path excludes nobody.
                     if good.map_or_else(is_there, |(_, is_there)| is_there) {
                         store.entries.take(&request.owner);
-                        upkeep::after_grant(store, &file);
                         return Ok(Attempt::Granted(grant));
                     }
                     discarded = true;
@@ -219,6 +217,7 @@ impl LeaseBackend for SqliteBackend {
         facets.examine = Some(self);
         facets.member = Some(self);
         facets.movable = Some(self);
+        facets.sweep = Some(self);
         facets.observe = Some(self);
         facets.convert = Some(self);
         facets

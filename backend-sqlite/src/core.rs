@@ -36,7 +36,6 @@ use crate::conn::file::{self, Compared, MissingDirectory};
 use crate::conn::index::{self, Index};
 use crate::conn::line::{Checkout, Driver, Query, SerialConnection, Way};
 use crate::error::{closed, is_busy, native, refused};
-use crate::lease::upkeep_state::Upkeep;
 use crate::schema::Layout;
 use crate::sys::files::{Identity, Place};
 use crate::sys::{Handle, clock_id};
@@ -74,7 +73,7 @@ pub(crate) struct Store {
     pub(crate) entries: Arc<QueueEntries>,
     /// Of the file that was opened first: the profile never changes.
     pub(crate) layout: Layout,
-    pub(crate) upkeep: Upkeep,
+    pub(crate) upkeep_statements: AtomicU64,
 }
 
 /// The open file, or what is seen at its path instead.
@@ -121,14 +120,14 @@ impl Store {
             reopening: Mutex::new(()),
             closed: AtomicBool::new(false),
             calls: AtomicU64::new(0),
-            upkeep: Upkeep::default(),
+            upkeep_statements: AtomicU64::new(0),
         }))
     }
 
     pub(crate) fn counters(&self) -> Counters {
         Counters {
             calls: self.calls.load(Ordering::Relaxed),
-            upkeep: self.upkeep.statements.load(Ordering::Relaxed),
+            upkeep: self.upkeep_statements.load(Ordering::Relaxed),
         }
     }
 

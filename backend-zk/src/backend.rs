@@ -125,6 +125,7 @@ impl LeaseBackend for ZkBackend {
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.movable = Some(self);
+        facets.sweep = Some(self);
         facets.observe = Some(self);
         facets.convert = Some(self);
         facets

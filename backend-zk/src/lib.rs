@@ -4,6 +4,7 @@
 
 mod admin;
 mod backend;
+mod clean_up;
 mod config;
 mod conn;
 mod core;

@@ -240,7 +240,8 @@ impl Bench {
         let profile = change(inner.profile().clone());
         let store = Faulty::new(inner, context).with_profile(profile).recording(self.0.recorder.clone());
         let client =
-            LeaseClient::with_default_timeout(Arc::new(store.clone()), &watchdog, Self::OPERATION_TIMEOUT);
+            LeaseClient::with_default_timeout(Arc::new(store.clone()), &watchdog, Self::OPERATION_TIMEOUT)
+                .without_clean_up();
         let ttl = if self.0.clock.is_some() { TTL_VIRTUAL } else { TTL_REAL };
         let node = Node { watchdog, store, client, ttl, busy_for: self.busy_for(), retries: self.retries() };
         self.nodes().push(node.clone());

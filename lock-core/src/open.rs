@@ -1,11 +1,51 @@
-//! A client with the safeguards of migrations. It joins `engine` and `stores`, which do not import each other.
+//! Creates clients. It joins `engine`, `recipes` and `stores`, which the engine does not import.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use crate::migrate::safeguard;
+use futures_util::FutureExt;
+
+use crate::engine::clean_up::Step;
+use crate::migrate::{is_migrating, safeguard};
+use crate::recipes::lock::clean_up;
 use crate::{BackendError, LeaseBackend, LeaseClient, Watchdog};
 
+const CLEAN_UP: Step = |client, position, pace, occasion| {
+    clean_up::step(client, position, pace, occasion, |store| is_migrating(store).boxed()).boxed()
+};
+
 impl LeaseClient {
+    /// Creates a client for `backend`. `watchdog` renews its leases.
+    ///
+    /// It uses `backend` as it is. For a store that may take part in a migration, use [`LeaseClient::open`].
+    pub fn new(backend: impl LeaseBackend, watchdog: &Watchdog) -> Self {
+        Self::with_backend(Arc::new(backend), watchdog)
+    }
+
+    /// As [`LeaseClient::new`], for a shared backend.
+    pub fn with_backend(backend: Arc<dyn LeaseBackend>, watchdog: &Watchdog) -> Self {
+        Self::with_default_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
+    }
+
+    /// As [`LeaseClient::with_backend`], with an upper bound for each store operation, however many requests it takes.
+    pub fn with_operation_timeout(
+        backend: Arc<dyn LeaseBackend>,
+        watchdog: &Watchdog,
+        timeout: Duration,
+    ) -> Self {
+        Self::build(backend, watchdog, timeout, true, Some(CLEAN_UP))
+    }
+
+    /// As [`LeaseClient::with_backend`], with `timeout` in place of [`LeaseClient::OPERATION_TIMEOUT`].
+    #[doc(hidden)]
+    pub fn with_default_timeout(
+        backend: Arc<dyn LeaseBackend>,
+        watchdog: &Watchdog,
+        timeout: Duration,
+    ) -> Self {
+        Self::build(backend, watchdog, timeout, false, Some(CLEAN_UP))
+    }
+
     /// Creates a client for `backend` with the checks that a client from a URL has: it refuses to acquire in the target of an
     /// unfinished migration, and is granted no token in an epoch below `min_epoch`. Pass 0 until `leasehold migrate finish`
     /// or `leasehold epoch raise` prints another value.

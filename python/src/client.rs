@@ -72,7 +72,9 @@ impl Client {
                 None => used.and_then(|used| used.peek()),
             };
             let Some(client) = client else { return Ok(()) };
+            let began = std::time::Instant::now();
             let left = client.flush(limit).await;
+            client.finish_clean_up(limit.saturating_sub(began.elapsed())).await;
             if and_close {
                 client.shutdown(Duration::ZERO).await;
             } else if let Some(first) = left.iter().find(|write| write.kind.delays_exit()) {

@@ -4,6 +4,7 @@
 mod support;
 
 mod auth;
+mod clean_up;
 mod combining;
 mod errors;
 mod events;

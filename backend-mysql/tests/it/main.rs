@@ -1,5 +1,7 @@
 //! Setup mistakes, privileges, TLS and `doctor`, on real servers.
 
+mod growth;
+
 use std::sync::LazyLock;
 use std::time::Duration;
 

@@ -15,7 +15,6 @@ use crate::error::{Does, ERRORS, bad_floor, strange};
 use crate::lease::not_after::NotAfter;
 use crate::lease::record::{Look, get, has_outlasted, micros, or_zero};
 use crate::lease::released::Hint;
-use crate::lease::upkeep::after_grant;
 use crate::statements::{Literal, PgQuery, Statement};
 use crate::{Mode, Pooler};
 
@@ -123,7 +122,6 @@ impl Store {
         }
         self.holds_for(grant.ttl);
         self.warm_up();
-        after_grant(self);
         Attempt::Granted(grant)
     }
 

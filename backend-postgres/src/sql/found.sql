@@ -9,7 +9,6 @@ SELECT n.oid IS NOT NULL AS schema,
        coalesce(bool_and(EXISTS (SELECT FROM pg_attribute AS a WHERE a.attrelid = c.oid AND a.attname = 'queue'))
                 FILTER (WHERE c.relname IN ('leases', 'locks')), false) AS has_queue,
        coalesce(bool_and(pg_has_role(c.relowner, 'USAGE')), false) AS is_owner,
-       coalesce(max(c.reltuples) FILTER (WHERE c.relname IN ('leases', 'locks')), 0)::bigint AS names,
        nullif(current_setting('leasehold_found.schema', true), '')::bigint AS version,
        nullif(current_setting('leasehold_found.floor', true), '')::bigint AS floor
   FROM (SELECT '{schema}'::text AS schema) AS w

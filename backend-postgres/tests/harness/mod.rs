@@ -64,7 +64,7 @@ fn prepared() -> Result<PostgresServer, String> {
     let grants = include_str!("../../../dev/setups/postgres/grants.sql");
     let rights = rights_sql(&namespace, ROLE).replace('"', "");
     assert!(rights.lines().filter(|line| line.starts_with("GRANT")).eq(grants.lines()), "{rights}");
-    let printed = format!("{}{grants} GRANT DELETE ON leasehold.fence TO {ROLE};", schema_sql(&namespace));
+    let printed = format!("{}{grants}", schema_sql(&namespace));
     server.try_sql(&format!("CREATE ROLE {ROLE} LOGIN; {printed}")).map_err(|e| e.to_string())?;
     Ok(server)
 }
@@ -119,11 +119,7 @@ impl Postgres {
         config.mode = self.mode;
         if let Some((namespace, created)) = &self.scratch {
             // The role may not create tables.
-            let mut sql = format!("{}{}", schema_sql(namespace), rights_sql(namespace, ROLE));
-            if endurance::is_requested() {
-                // A complete clean-up removes the marks of internal records too.
-                sql += &format!("GRANT DELETE ON {}.fence TO {ROLE};", namespace.as_str());
-            }
+            let sql = format!("{}{}", schema_sql(namespace), rights_sql(namespace, ROLE));
             created.call_once(|| drop(self.place().expect("looked at before").server.sql(&sql)));
             config.namespace = namespace.clone();
         }

@@ -1,7 +1,5 @@
 //! Connections of waiters, and what a client leaves behind on the server.
 
-use std::time::Duration;
-
 use leasehold_core::{Grant, LeaseBackend, LeaseClient, RenewAnswer, Renewal, Settings, Wait, Watchdog};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend};
 use leasehold_testkit::postgres::PostgresServer;
@@ -135,14 +133,16 @@ async fn short_processes_collect_old_rows() {
     let fixture = Fixture::patient(Mode::Rows).await;
     fixture.server.sql(
         "INSERT INTO leasehold.leases (name, token, token_at, expires_at, acquired_at)
-         SELECT 'old' || n, n, 'epoch', 'epoch', 'epoch' FROM generate_series(1, 17000) AS n;
-         ANALYZE leasehold.leases",
+         SELECT 'old' || n, n, 'epoch', 'epoch', 'epoch' FROM generate_series(1, 9000) AS n",
     );
-    let backend = connect(&fixture.server, &fixture.watchdog, Mode::Rows, "postgres").await;
-    grant(&backend, "n", Duration::from_secs(60)).await;
-    backend.close().await;
-    let left: u32 = fixture.server.sql("SELECT count(*) FROM leasehold.leases").parse().expect("a number");
-    assert!(left < 16_000, "{left} rows are left");
+    until("only the recent row is left", SOON * 3, async || {
+        let backend = connect(&fixture.server, &fixture.watchdog, Mode::Rows, "postgres").await;
+        let client = LeaseClient::new(backend, &fixture.watchdog);
+        client.lock("n").run(async |_| ()).await.expect("ran");
+        assert_eq!(client.shutdown(SOON).await, 0);
+        (fixture.server.sql("SELECT count(*) FROM leasehold.leases") == "1").then_some(())
+    })
+    .await;
 }
 
 /// With order numbers or timestamps, every pass finds new names behind the last one that it saw.
@@ -155,14 +155,11 @@ async fn old_rows_are_collected_while_names_rise() {
             "INSERT INTO {table} (name, token, token_at, expires_at, acquired_at)
              VALUES ('a', 1, 'epoch', 'epoch', 'epoch'), ('b', 2, now(), 'epoch', now())"
         ));
-        // Each round has the grants for one pass. The first pass finds `b` too recent.
+        let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog).with_hurried_clean_up();
+        // The first pass finds `b` too recent.
         for (round, old) in ["a", "b"].into_iter().enumerate() {
             sql(format!("UPDATE {table} SET token_at = 'epoch' WHERE name = '{old}'"));
-            for n in 0..256 {
-                let held =
-                    grant(&fixture.backend, &format!("order/{round}{n:03}"), Duration::from_secs(60)).await;
-                release(&fixture.backend, &held).await;
-            }
+            client.lock(format!("order/{round}")).run(async |_| ()).await.expect("ran");
             let is_gone = || sql(format!("SELECT name FROM {table} WHERE name = '{old}'")).is_empty();
             until(&format!("{old} is collected from {table}"), SOON, async || is_gone().then_some(())).await;
         }

@@ -11,9 +11,10 @@ use crate::support::*;
 const LEFT: &str = "SELECT (SELECT count(*) FROM leasehold.fence), count(*) FROM leasehold.fence_values";
 
 #[tokio::test]
-async fn the_printed_grants_allow_all_of_the_fence_except_forgetting() {
+async fn only_forgetting_needs_more_than_the_grants_of_earlier_releases() {
     let Fixture { server, watchdog, .. } = &Fixture::patient(Mode::Rows).await;
     server.sql(&format!("CREATE ROLE app LOGIN; {}", rights_sql(&Namespace::default(), "app")));
+    server.sql("REVOKE DELETE ON leasehold.fence FROM app");
     let mut config = config(server.addr());
     be_patient(&mut config, Mode::Rows);
     config.user = "app".to_owned();
@@ -26,7 +27,7 @@ async fn the_printed_grants_allow_all_of_the_fence_except_forgetting() {
     assert_eq!((error.kind(), error.effect()), (ErrorKind::PermissionDenied, Effect::None), "{error}");
     assert!(error.to_string().contains("DELETE on leasehold.fence"), "{error}");
     assert_eq!(server.sql(LEFT), "1|1");
-    server.sql("GRANT DELETE ON leasehold.fence TO app");
+    server.sql(&rights_sql(&Namespace::default(), "app"));
     assert!(app.forget_fenced(&n, token(7)).await.expect("allowed"));
     assert_eq!(server.sql(LEFT), "0|0");
 }

@@ -215,11 +215,8 @@ async fn used_names_are_collected() {
         "INSERT INTO leasehold.leases (name, token, token_at, expires_at, acquired_at)
          SELECT 'used/' || n, 7, now() - interval '1 h', 'epoch', now() FROM generate_series(1, {NAMES}) AS n"
     ));
-    // What the walk takes along on its own, after each 256 grants.
-    for n in 0..256 * 4 + 1 {
-        let held = grant(&fixture.backend, &format!("n{}", n % 4), TTL).await;
-        release(&fixture.backend, &held).await;
-    }
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog).with_hurried_clean_up();
+    client.lock("n").run(async |_| ()).await.expect("ran");
     let left =
         || fixture.server.sql("SELECT count(*) FROM leasehold.leases").parse::<usize>().expect("a number");
     until("they are collected", SOON, async || (left() < NAMES / 2).then_some(())).await;

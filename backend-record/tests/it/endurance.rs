@@ -61,7 +61,15 @@ impl ServerControl for Server {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Defect {
+    /// Only the long pages of `gc` have keys.
+    CleanUpFindsNothing,
+    DeleteLosesTheFloor,
+}
+
 struct Remote {
+    defect: Option<Defect>,
     inner: Connection,
     state: Arc<Mutex<State>>,
     context: BackendContext,
@@ -124,16 +132,20 @@ impl RecordStore for Remote {
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
+        let limit = if self.defect == Some(Defect::CleanUpFindsNothing) && limit < 512 { 0 } else { limit };
         self.trip(false, async |store| store.list(from, limit).await).await
     }
 
     async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
+        if self.defect == Some(Defect::DeleteLosesTheFloor) {
+            self.inner.store.contents.lock().records.remove("meta");
+        }
         self.trip(true, async |store| store.delete(key, expected).await).await
     }
 }
 
 /// Runs a case on a store that reads and writes `batch` records in a request.
-fn passes(name: &str, batch: usize) {
+fn outcome(name: &str, batch: usize, defect: Option<Defect>) -> Outcome {
     let suite = Suite::new(move || {
         let mut options = Options::new("record-remote");
         (options.can_list, options.keys_per_read, options.keys_per_write) = (true, batch, batch);
@@ -144,6 +156,7 @@ fn passes(name: &str, batch: usize) {
             RecordBackend::connect(store.options.clone(), context.clone(), move || {
                 let (inner, state) = (store.connection(context.clone(), None), Arc::clone(&state));
                 std::future::ready(Ok(Remote {
+                    defect,
                     inner,
                     state,
                     context: context.clone(),
@@ -156,14 +169,26 @@ fn passes(name: &str, batch: usize) {
     let case = endurance::CASES.iter().find(|case| case.name.ends_with(name)).expect("a case");
     let mut outcome = None;
     suite.expect("connected").run(&[case], 1, &AtomicBool::new(false), |row| outcome = Some(row.outcome));
-    assert_eq!(outcome, Some(Outcome::Passed));
+    outcome.expect("a row")
+}
+
+#[test]
+fn a_clean_up_that_needs_an_operator_is_found() {
+    let failed = outcome("single_use_names_leave_nothing", 1, Some(Defect::CleanUpFindsNothing));
+    assert!(matches!(&failed, Outcome::Failed(why) if why.contains("expected a size of")), "{failed:?}");
+}
+
+#[test]
+fn a_lost_floor_is_found() {
+    let failed = outcome("tokens_rise_after_a_clean_up", 1, Some(Defect::DeleteLosesTheFloor));
+    assert!(matches!(&failed, Outcome::Failed(why) if why.contains("expected a token above")), "{failed:?}");
 }
 
 macro_rules! pass {
     ($batch:literal: $($name:ident),+) => {$(
         #[test]
         fn $name() {
-            super::passes(stringify!($name), $batch);
+            assert_eq!(super::outcome(stringify!($name), $batch, None), super::Outcome::Passed);
         }
     )+};
 }

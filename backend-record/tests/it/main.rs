@@ -1,5 +1,6 @@
 //! What the conformance suite cannot arrange: exact interleavings and stored bytes.
 
+mod clean_up;
 mod distance;
 mod endurance;
 mod golden;

@@ -107,7 +107,7 @@ impl Memory {
 
 #[derive(Clone)]
 pub(crate) struct Connection {
-    store: Memory,
+    pub(crate) store: Memory,
     context: BackendContext,
     gate: Option<Gate>,
     generation: u32,

@@ -1,7 +1,6 @@
 //! What the server is: looked at when a connection is made, before anything is asked on it.
 
 use std::collections::HashMap;
-use std::time::Duration;
 
 use leasehold_backend_common::ServerClock;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
@@ -41,7 +40,6 @@ pub(crate) struct Server {
     pub(crate) appends: bool,
     /// Those that are connected.
     pub(crate) replicas: u32,
-    pub(crate) uptime: Option<Duration>,
 }
 
 /// How strict the look is.
@@ -75,7 +73,6 @@ impl Server {
                 "maxmemory_policy" => server.policy = value.to_owned(),
                 "connected_clients" => server.clients = value.parse().unwrap_or(0),
                 "maxclients" => server.max_clients = value.parse().unwrap_or(0),
-                "uptime_in_seconds" => server.uptime = value.parse().ok().map(Duration::from_secs),
                 "aof_enabled" => server.appends = value == "1",
                 "connected_slaves" => server.replicas = value.parse().unwrap_or(0),
                 _ => {}

@@ -137,10 +137,6 @@ impl LeaseBackend for RedisBackend {
         let attempt = at!(self, "acquire", slot, server => server.attempt(request, began));
         if let Ok(Attempt::Granted(_)) = attempt {
             self.store.entries.take(&request.owner);
-            // Not on a node of a quorum: an earlier release that restores another node could miss a floor that is being moved.
-            if !request.unaided {
-                self.join_sweep();
-            }
         }
         attempt.map_err(|e| e.with_name(&request.name))
     }
@@ -181,6 +177,7 @@ impl LeaseBackend for RedisBackend {
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.movable = Some(self);
+        facets.sweep = Some(self);
         facets.observe = Some(self);
         facets.convert = Some(self);
         facets.grants_permits = self.store.grants_permits();
@@ -193,7 +190,6 @@ impl LeaseBackend for RedisBackend {
 
     async fn close(&self) {
         self.store.entries.flush(&self.store.context).await;
-        self.sweep_before_closing().await;
         self.store.close();
         if let Some(cluster) = &self.cluster {
             cluster.close();

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    ErrorKind, LeaseAdmin as _, LeaseBackend as _, LostCause, ManualClock, Page, RenewAnswer, Token, Watchdog,
+    ErrorKind, LeaseAdmin as _, LeaseBackend as _, LeaseClient, LostCause, Page, QuorumBackend, RenewAnswer,
+    Token, Watchdog,
 };
 use leasehold_redis::{Address, RedisBackend, RedisConfig, Secret};
 use leasehold_testkit::WallClock;
@@ -122,63 +123,64 @@ async fn a_collected_floor_is_not_reported_as_a_data_loss() {
 async fn short_lived_clients_share_a_sweep_under_the_minimal_acl() {
     let acl = include_str!("../../../dev/setups/redis/users.acl").lines().next().expect("a user");
     let rules = acl.split_once(">PASSWORD ").expect("rules").1.replace("NAMESPACE", "default");
-    let (clock, options) = with_clock();
-    let options = options.user("all", "secret", &rules).user("blind", "secret", rules.replace(" +scan", ""));
+    let options = RedisOptions::new().user("all", "secret", &rules).user(
+        "blind",
+        "secret",
+        rules.replace(" +scan", ""),
+    );
     let (server, watchdog) = (options.start().expect("redis-server"), Watchdog::start().expect("a watchdog"));
     let run = async |user: &str| {
         let mut config = config(server.addr());
         (config.user, config.password) = (Some(user.to_owned()), Some(Secret::new("secret")));
         let backend = RedisBackend::connect(config, watchdog.context()).await.expect("connected");
-        used(&backend, "recent").await;
-        backend.close().await;
+        let client = LeaseClient::new(backend, &watchdog);
+        client.lock("recent").run(async |_| ()).await.expect("ran");
+        assert_eq!(client.shutdown(SOON).await, 0);
     };
-    add_old_floors(&server, 2_500);
-    run("all").await;
-    assert_eq!(server.calls("scan"), 0, "a server that has just started");
+    add_old_floors(&server, 20_000);
+    let position = || server.must(["KEYS", "*clean-up}:v"]).items().first().and_then(|key| key.text());
+    let (position, _) = until("a step was denied", SOON, async || {
+        run("blind").await;
+        position()
+    })
+    .await;
+    assert_eq!(floors(&server), 20_001);
 
-    clock.step_to(900).expect("stepped");
-    let has_aged = || server.info("server")["uptime_in_seconds"].parse::<u32>().expect("a number") >= 900;
-    until("the server notices", SOON, async || has_aged().then_some(())).await;
-    run("blind").await;
-    assert_eq!(floors(&server), 2_501);
-    let cursor = "lh:default:m:sweep";
+    server.must(["DEL", &position]);
     until("only the recent floor is left", SOON, async || {
-        // On a slow machine a step can be cut off. Its floors then wait for the next pass.
-        if server.must(["GET", cursor]).text().as_deref() == Some("0") {
-            server.must(["DEL", cursor]);
-        }
         let before = server.calls("scan");
         run("all").await;
-        assert!(server.calls("scan") <= before + 2, "one step, and at most a late one of the last client");
+        assert!(
+            server.calls("scan") <= before + 17,
+            "one step, and at most a late request of the last client"
+        );
         (floors(&server) == 1).then_some(())
     })
     .await;
-
-    server.must(["SET", cursor, "0"]);
-    let before = server.calls("scan");
-    run("all").await;
-    assert_eq!(server.calls("scan"), before, "between two passes");
 }
 
 #[tokio::test]
 async fn a_connected_client_sweeps_by_itself_unless_it_serves_a_quorum() {
-    let (server, clock) = (RedisServer::plain().expect("redis-server"), ManualClock::new());
-    let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("a watchdog");
-    let mut backends = Vec::new();
-    for (namespace, unaided) in [("quorum", true), ("default", false)] {
-        let mut config = config(server.addr());
-        config.namespace = name(namespace);
-        let backend = RedisBackend::connect(config, watchdog.context()).await.expect("connected");
-        let mut asked = request("held", Duration::from_secs(3_600));
-        (asked.unaided, asked.sent_at) = (unaided, watchdog.context().now());
-        granted(&backend, &asked).await;
-        backends.push(backend);
+    let fixtures = [Fixture::new().await, Fixture::new().await, Fixture::new().await];
+    let [node, ..] = &fixtures;
+    let nodes = fixtures.iter().map(|it| Arc::new(it.backend.clone()) as _).collect();
+    let quorum = QuorumBackend::connect(nodes, Duration::from_secs(30), node.watchdog.context())
+        .await
+        .expect("a quorum");
+    let plain = Fixture::new().await;
+    let clients =
+        [LeaseClient::new(quorum, &node.watchdog), LeaseClient::new(plain.backend.clone(), &plain.watchdog)]
+            .map(LeaseClient::with_hurried_clean_up);
+    for client in &clients {
+        client.lock("n").limit(2).run(async |_| ()).await.expect("ran");
     }
-    add_old_floors(&server, 2_500);
-    let before = backends[0].counters().requests;
-    clock.advance(Duration::from_secs(300));
-    until("the old floors are gone", SOON, async || (floors(&server) == 2).then_some(())).await;
-    assert_eq!(backends[0].counters().requests, before);
+    add_old_floors(&node.server, 2_500);
+    // The quorum's timer has fired by the second pass.
+    for _ in 0..2 {
+        add_old_floors(&plain.server, 2_500);
+        until("everything is gone", SOON, async || (plain.keys() == [NAMESPACE]).then_some(())).await;
+    }
+    assert!(floors(&node.server) > 2_500);
 }
 
 #[tokio::test]
@@ -203,18 +205,14 @@ async fn a_cluster_is_swept_and_collected_in_every_slot() {
     let old = use_all(&backend, "old").await;
 
     clock.step_to(900).expect("stepped");
+    let client = LeaseClient::new(connect().await, &watchdog).with_hurried_clean_up();
+    client.lock("n").run(async |_| ()).await.expect("ran");
     until("the old floors are swept", SOON, async || {
-        for node in primaries() {
-            node.must(["KEYS", "*:sweep"]).items().iter().flat_map(|key| key.text()).for_each(|key| {
-                node.must(["DEL", &key]);
-            });
-        }
-        let client = connect().await;
-        use_all(&client, "new").await;
-        client.close().await;
-        (primaries().map(floors).sum::<usize>() == 30).then_some(())
+        (primaries().map(floors).sum::<usize>() == 0).then_some(())
     })
     .await;
+    client.shutdown(SOON).await;
+    use_all(&backend, "new").await;
     assert_eq!(collected(&backend).await, 30);
     assert_eq!(primaries().map(floors).sum::<usize>(), 0);
 

@@ -24,7 +24,7 @@ impl Movable for SqliteBackend {
 }
 
 impl SqliteBackend {
-    async fn marked_after(&self, after: String) -> Result<Vec<String>, BackendError> {
+    pub(super) async fn marked_after(&self, after: String) -> Result<Vec<String>, BackendError> {
         const OP: &str = "fenced_names";
         let store = &self.store;
         let file = store.file(OP).await?;

@@ -6,4 +6,3 @@ mod readers;
 pub(crate) mod record;
 mod shared;
 pub(crate) mod upkeep;
-pub(crate) mod upkeep_state;

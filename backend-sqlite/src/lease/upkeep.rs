@@ -1,10 +1,7 @@
 //! Collecting rows that nobody holds, so that the table stays bounded however many names come and go.
 //!
-//! A released row stays, because its token is the floor of the next grant. Once in [`EVERY`](super::upkeep_state::EVERY) grants a task on
-//! the I/O runtime walks over the next [`WINDOW`] names: free ones are deleted, and the trigger on the table
-//! raises the floor of all names to their tokens in the same step. What it looks at is four times what was
-//! granted meanwhile, so that the walk catches up with any churn; what it does at once is bounded. A few free names
-//! of each window stay ([`SPARED`]). The caller of the grant waits for none of it.
+//! A released row stays, because its token is the floor of the next grant. A walk deletes the free ones, [`WINDOW`] names
+//! at a time, and the trigger on the table raises the floor of all names to their tokens in the same step.
 //!
 //! Rows of another clock are sighted on the way ([`crate::lease::record`]), so that what a reboot left behind goes too,
 //! and sightings of versions that are gone are deleted.
@@ -23,7 +20,7 @@ use crate::lease::calls::{end_us, now_us};
 /// Names in one pass.
 const WINDOW: i64 = 1024;
 /// So many free names of a window stay: names that come back again and again are cheaper kept than made anew.
-const SPARED: i64 = WINDOW / 4;
+pub(crate) const SPARED: i64 = WINDOW / 4;
 /// Sightings noted, and deleted, in one pass.
 const SIGHTINGS_MAX: i64 = 64;
 /// Before a window is tried again. Renewals can use the connection meanwhile.
@@ -36,30 +33,7 @@ const UNSIGHTED: &str = include_str!("../sql/collect_unsighted.sql");
 const SIGHT: &str = include_str!("../sql/sight.sql");
 const SIGHTINGS: &str = include_str!("../sql/collect_sightings.sql");
 
-/// Starts a pass if it is time for one and none is under way.
-pub(crate) fn after_grant(store: &Arc<Store>, file: &Arc<File>) {
-    if !store.upkeep.is_due() {
-        return;
-    }
-    let Some(running) = store.upkeep.running.raise() else { return };
-    let (store, file) = (Arc::clone(store), Arc::clone(file));
-    let io = store.context.io().clone();
-    io.spawn(async move {
-        // A pass that fails is made up for by the next one.
-        let _ = pass(&store, &file, SPARED).await;
-        drop(running);
-    });
-}
-
-/// One window, whose free names are deleted if there are more than `spared`.
-pub(crate) async fn pass(store: &Arc<Store>, file: &File, spared: i64) -> Result<(), BackendError> {
-    let after = store.upkeep.after.lock().clone();
-    let (_, last) = collect_window(store, file, after, spared).await?;
-    *store.upkeep.after.lock() = last.unwrap_or_default();
-    Ok(())
-}
-
-/// Walks over all names, and returns how many rows were deleted. Unlike a pass, it waits for a busy file.
+/// Walks over all names, and returns how many rows were deleted. Unlike the clean-up, it waits for a busy file.
 pub(crate) async fn collect_all(store: &Arc<Store>) -> Result<u64, BackendError> {
     let file = store.file(OP).await?;
     let (mut next, mut total) = (Some(String::new()), 0);
@@ -80,7 +54,7 @@ pub(crate) async fn collect_all(store: &Arc<Store>) -> Result<u64, BackendError>
 }
 
 /// The window behind `after`: how many rows were deleted, and its last name unless the walk is over.
-async fn collect_window(
+pub(crate) async fn collect_window(
     store: &Arc<Store>,
     file: &File,
     after: String,
@@ -156,7 +130,7 @@ async fn send(
     line.run(OP, Driver::Caller, async move |mut checkout: Checkout| {
         checkout.begin(OP).await?;
         let query = make(counted.now());
-        checkout.once(&counted.upkeep.statements, query).await.map_err(|e| native(OP, e))
+        checkout.once(&counted.upkeep_statements, query).await.map_err(|e| native(OP, e))
     })
     .await
 }

@@ -223,10 +223,10 @@ async fn churned_names_are_collected_and_tokens_never_regress() {
     let held = grant(&fixture.backend, "held all the time", TTL * 20).await;
     let mut largest_table = 0;
     let mut highest_ever = held.token;
+    let client = leasehold_core::LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
     for n in 0..NAMES {
-        let grant = grant(&fixture.backend, &format!("churn/{n}"), TTL).await;
-        highest_ever = highest_ever.max(grant.token);
-        release(&fixture.backend, &grant).await;
+        let token = client.lock(format!("churn/{n}")).run(async |lease| lease.token()).await.expect("ran");
+        highest_ever = highest_ever.max(token);
         if n % 500 == 0 {
             let rows: i64 = sqlx::query_scalar("SELECT count(*) FROM leasehold_leases")
                 .fetch_one(&mut raw)

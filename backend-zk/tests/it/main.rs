@@ -3,6 +3,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod clean_up;
 mod closing;
 mod combining;
 mod errors;

@@ -365,7 +365,12 @@ mod postgres {
             doctor(&bench, &url, &[]).assert(right, "LH305", 0);
             server.sql(&format!("GRANT {right} ON leasehold.history TO app"));
         }
-        for line in printed.stdout.lines().filter(|line| !line.contains(".history")) {
+        // Nor the right that only the clean-up uses.
+        for line in printed
+            .stdout
+            .lines()
+            .filter(|line| !line.contains(".history") && !line.starts_with("GRANT DELETE ON"))
+        {
             // GRANT SELECT, UPDATE ON "leasehold".meta TO "app";
             let Some((granted, on)) = line.strip_prefix("GRANT ").and_then(|rest| rest.split_once(" ON "))
             else {

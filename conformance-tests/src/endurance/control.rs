@@ -85,8 +85,8 @@ pub trait ServerControl: Send + Sync {
         Err(NO_HOOK.to_owned())
     }
 
-    /// Makes the records of this harness's namespace an hour older, for a store whose clean-up spares recent ones. No request
-    /// is under way. The default does nothing.
+    /// Makes the records of this harness's namespace an hour older, for a store whose clean-up spares recent ones. Only that
+    /// clean-up's requests may be under way. The default does nothing.
     ///
     /// # Errors
     /// What went wrong. The case then fails.

@@ -73,7 +73,7 @@ impl Process {
             Watchdog::driven(Arc::<MachineClock>::clone(&clock), runtime.handle().clone());
         let context = watchdog.context();
         let (backend, connection) = connect(context.clone());
-        let client = LeaseClient::with_default_timeout(backend, &watchdog, timeout);
+        let client = LeaseClient::with_default_timeout(backend, &watchdog, timeout).without_clean_up();
         let process = Process {
             runtime,
             idle,

@@ -10,3 +10,4 @@ pub(crate) mod movable;
 pub(crate) mod observe;
 pub(crate) mod profile;
 pub(crate) mod request;
+pub(crate) mod sweep;

@@ -2,6 +2,7 @@
 
 pub(crate) mod acquire;
 pub(crate) mod cell;
+pub(crate) mod clean_up;
 pub(crate) mod client;
 pub(crate) mod events;
 pub(crate) mod lease;

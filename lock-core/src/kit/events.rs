@@ -17,7 +17,7 @@
 //! | `leasehold::client` | WARN, or INFO if the leader resigned | `term ended` | `cause`, a word, and `detail`, a sentence; from `Election::run`, no `owner` |
 //! | `leasehold::client` | WARN | `option discarded` | `option`, which `Lock::settings` has reset, and `detail`; no `lease`, `token` or `owner` |
 //! | `leasehold::client` | WARN | `doubtful period` | `detail`: a [`PeriodWarning`](crate::PeriodWarning); no `token`, `owner` or `backend` |
-//! | `leasehold::client` | WARN | `too many semaphores` | `tracked`, and `detail`: the limits of further ones need `gc`; once per process; no `lease`, `token` or `owner` |
+//! | `leasehold::client` | DEBUG | `clean-up step failed` | `error`: unused records stay until a later step; no `lease`, `token` or `owner` |
 //! | `leasehold::backend` | INFO | `reconnected` | `what`: which connection was re-established; no `lease`, `token` or `owner` |
 //! | `leasehold::quorum` | WARN | `an even number of nodes tolerates no more failures than one fewer` | `nodes`; no `lease` |
 //! | `leasehold::quorum` | WARN | `node has lost its data` | `node`, counted from 1; `out_ms`: how long it does not vote; no `lease`, `token` or `owner` |
@@ -55,9 +55,8 @@ pub fn reconnected(backend: &'static str, what: &str) {
     info!(target: BACKEND, backend, what, "reconnected");
 }
 
-pub(crate) fn too_many_semaphores(backend: &'static str, tracked: usize) {
-    let detail = "the limits of further semaphores stay in the store: run `leasehold gc` regularly";
-    warn!(target: CLIENT, backend, tracked, detail, "too many semaphores");
+pub(crate) fn clean_up_failed(backend: &'static str, error: &crate::BackendError) {
+    tracing::debug!(target: CLIENT, backend, %error, "clean-up step failed");
 }
 
 pub(crate) fn forgot(backend: &'static str, node: usize, out: Duration) {

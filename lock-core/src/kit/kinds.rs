@@ -69,6 +69,7 @@ kinds! {
     Quorum "quorum/" Never,
     Migration "migration" Never,
     Clock "clock/" AsLease,
+    CleanUp "clean-up" Never,
 }
 
 impl RecordKind {

@@ -3,3 +3,4 @@
 pub(crate) mod memory;
 pub mod migrate;
 pub mod quorum;
+mod sweep;

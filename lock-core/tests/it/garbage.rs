@@ -6,18 +6,17 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
-use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, MemoryBackend,
-    OwnerId, RecordKind, Schedule, Token, Watchdog,
+    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, RecordKind,
+    Schedule, Token, Watchdog,
 };
 
 use crate::period_keys::{Stepped, large, released_runs, values};
 use crate::periods::{DAY, NOON_MS, at_noon, runs};
 use crate::support::{both_ways, manual, name};
 
-async fn fenced(client: &LeaseClient) -> Result<Vec<String>, Error> {
+pub(crate) async fn fenced(client: &LeaseClient) -> Result<Vec<String>, Error> {
     let names = client.backend().facets().movable.expect("movable").fenced_names();
     let mut names: Vec<String> = names.map_ok(|name| name.as_str().to_owned()).try_collect().await?;
     names.sort();
@@ -174,53 +173,6 @@ async fn a_permit_that_is_taken_at_any_step_of_a_collection_is_counted() -> Resu
         permit.complete().await?;
     }
     unreachable!("a collection ends")
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_client_removes_the_limits_that_it_has_stopped_using() -> Result<(), Error> {
-    const TEN_MINUTES: Duration = Duration::from_secs(600);
-    for store in both_ways(TestStore::on_tokio_clock) {
-        let client = store.client();
-        let semaphore = |name: &str| client.lock(name).limit(2).ttl(TEN_MINUTES);
-        for name in (0..20).map(|index| format!("user-{index}")).chain(["set".to_owned()]) {
-            semaphore(&name).run(async |_| ()).await?;
-        }
-        client.set_limit(&name("set"), 3).await?;
-        let held = semaphore("held").acquire().await?;
-        for _ in 0..6 {
-            semaphore("busy").run(async |_| ()).await?;
-            store.pass(TEN_MINUTES).await;
-            assert!(fenced(&client).await?.contains(&"leasehold:limit/busy".to_owned()));
-        }
-        let kept = ["busy", "held", "set"].map(|name| format!("leasehold:limit/{name}"));
-        assert_eq!(fenced(&client).await?, kept);
-        held.complete().await?;
-        store.pass(TEN_MINUTES * 6).await;
-        assert_eq!(fenced(&client).await?, ["leasehold:limit/set"]);
-    }
-    Ok(())
-}
-
-#[tokio::test(start_paused = true)]
-async fn under_a_migration_only_a_client_of_the_plain_url_removes_idle_limits() -> Result<(), Error> {
-    let time = TestStore::on_tokio_clock();
-    let context = time.watchdog().context();
-    let [source, target] = [(); 2].map(|()| MemoryBackend::new(context.clone()));
-    let migration = Migration::new(Arc::new(source.clone()), Arc::new(target.clone()), context.clone());
-    let started = migration.expect("movable").step(Goal::Finish { over_strangers: false }).await;
-    assert_eq!(started.expect("answered"), Moved::To(Stage::Both));
-    let both = MigratingBackend::new(Arc::new(source.clone()), Arc::new(target), context).expect("movable");
-    let (moving, plain) =
-        (LeaseClient::new(both, time.watchdog()), LeaseClient::new(source, time.watchdog()));
-    moving.lock("moving").limit(2).run(async |_| ()).await?;
-    plain.lock("plain").limit(2).run(async |_| ()).await?;
-    time.pass(Duration::from_secs(31 * 60)).await;
-    assert_eq!(plain.limit_of(&name("moving")).await?, Some((2, false)));
-    assert_eq!(plain.limit_of(&name("plain")).await?, None);
-
-    let _only = moving.lock("plain").limit(1).acquire().await?;
-    assert!(plain.lock("plain").limit(1).try_acquire().await.is_err_and(|error| error.is_held()));
-    Ok(())
 }
 
 #[tokio::test(start_paused = true)]

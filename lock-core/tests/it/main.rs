@@ -8,6 +8,7 @@ mod support;
 mod bounds;
 mod calendar;
 mod callbacks;
+mod clean_up;
 mod detached;
 mod elections;
 mod entry_points;

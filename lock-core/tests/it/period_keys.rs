@@ -150,9 +150,8 @@ async fn a_host_whose_clock_is_ahead_erases_no_key() -> Result<(), Error> {
         for key in 0..205 {
             assert!(run(&right, key).await?);
         }
-        if source == TokenSource::Value {
-            ahead.collect_garbage().await?;
-        }
+        ahead.collect_garbage().await?;
+        ahead.lock("n").reset_keys_older_than(DAY * 400).await?;
         for key in 205..210 {
             assert!(run(&ahead, key).await?);
         }

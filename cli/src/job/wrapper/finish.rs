@@ -158,6 +158,11 @@ impl Wrapper<'_> {
             Some(left) => left,
             None => client.flush(Duration::ZERO).await,
         };
+        tokio::select! {
+            biased;
+            () = self.told_to_stop() => {}
+            () = client.finish_clean_up(limit) => {}
+        }
         crate::context::connect::finish(client, watchdog, Duration::ZERO).await;
         left.iter().all(|write| matches!(write.kind, WriteKind::History | WriteKind::Replica))
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use leasehold_core::{Error, Lease, LeaseClient, OwnerId, Token};
+use leasehold_core::{Error, Lease, LeaseClient, OwnerId, Token, TokenSource};
 
 use crate::case::{check, has_readers};
 use crate::endurance::site::{Site, retire};
@@ -15,6 +15,8 @@ const TASKS: usize = 4;
 const CLEAN_UP_EVERY: Duration = Duration::from_secs(5);
 /// ZooKeeper looks for empty directories once a minute, and removes at most 10,000 a minute, also those of earlier cases.
 const CLEAN_WITHIN: Duration = Duration::from_secs(150);
+/// How far tokens are put ahead of the clock: longer than the case takes.
+const AHEAD_US: u64 = 3_600_000_000;
 
 #[derive(Clone, Copy, Debug)]
 enum Primitive {
@@ -34,6 +36,7 @@ pub(crate) async fn tokens_rise_after_a_clean_up(bench: Bench) -> Result<(), Fai
     Site::run(bench, async |site| {
         let link = site.link(Duration::ZERO).await?;
         let client = link.patient_client().await?;
+        pass_the_clock(site, &client).await?;
         let used = use_names(site, &client, site.sizes.names / 4 + 1).await?;
         clean_up(site, &client).await?;
         retire(&client).await;
@@ -53,6 +56,8 @@ pub(crate) async fn tokens_rise_after_a_clean_up(bench: Bench) -> Result<(), Fai
 }
 
 /// After many single-use names of every primitive, rising and random, a clean-up returns the store to its former size.
+///
+/// Where clients clean up by themselves, only their timer does. Elsewhere the case collects garbage.
 pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(Duration::ZERO).await?;
@@ -62,12 +67,21 @@ pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), F
         use_names(site, &client, 1).await?;
         clean_up(site, &client).await?;
         let before = size().await?;
+        retire(&client).await;
 
+        let client = link.patient_client().await?.with_hurried_clean_up();
+        let is_automatic = client.backend().facets().sweep.is_some_and(|sweep| sweep.scope().is_complete());
         let used = use_names(site, &client, site.sizes.names).await?.len();
-        let give_up = site.context().now() + CLEAN_WITHIN;
+        let (mut smallest, mut give_up) = (u64::MAX, site.context().now());
         let after = loop {
-            clean_up(site, &client).await?;
+            match is_automatic {
+                true => site.hook(async |control| control.age().await).await?,
+                false => clean_up(site, &client).await?,
+            }
             let after = size().await?;
+            if after < smallest {
+                (smallest, give_up) = (after, site.context().now() + CLEAN_WITHIN);
+            }
             if after <= before || site.context().now() >= give_up {
                 break after;
             }
@@ -86,6 +100,15 @@ pub(crate) async fn single_use_names_leave_nothing(bench: Bench) -> Result<(), F
         Ok(())
     })
     .await
+}
+
+/// Tokens that follow the clock would rise even if the store lost its floor.
+async fn pass_the_clock(site: &Site, client: &LeaseClient) -> Result<(), Failed> {
+    if let (Some(admin), TokenSource::Value) = (client.backend().facets().admin, client.profile().token) {
+        let now = use_name(client, Primitive::Lock, site.name().as_str()).await?;
+        admin.raise_floor(None, Token::from_parts(now.epoch(), now.native() + AHEAD_US)?).await?;
+    }
+    Ok(())
 }
 
 async fn clean_up(site: &Site, client: &LeaseClient) -> Result<(), Failed> {

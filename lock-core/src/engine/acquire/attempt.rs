@@ -220,6 +220,7 @@ impl<'a> Pursuit<'a> {
             let (name, took, ttl) = (grant.name, now.since(anchor), grant.ttl);
             return Err(AcquireError::GrantedTooLate { name, took, ttl });
         }
+        client.note_grant(&grant.name, grant.token);
         let keeper = asked.and_then(|(route, asked)| route.keeper(&asked, &grant));
         let client = keeper.as_ref().unwrap_or(client);
         let mut cell = LeaseCell::new(

@@ -11,16 +11,16 @@ mod timeout;
 mod validate;
 
 use std::any::Any;
-use std::collections::HashMap;
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::engine::acquire::handover::Handover;
 use crate::engine::acquire::local_queue::LocalQueues;
 use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
+use crate::engine::clean_up::{CleanUp, Step};
 use crate::engine::watchdog::{IoTask, Lanes, ReleaseTask};
 use crate::kit::watch::{Watch, inspect_many};
 use crate::types::pending::PendingWrites;
@@ -57,8 +57,7 @@ pub(crate) struct ClientInner {
     pub(crate) token_marks: TokenMarks,
     /// The state that all revocation listeners of this client share. The first one creates it.
     pub(crate) revocations: OnceLock<Box<dyn Any + Send + Sync>>,
-    /// The semaphores whose limits it will remove, and whether each was used since the last pass. None while no pass is due.
-    pub(crate) semaphores: Mutex<Option<HashMap<LeaseName, bool>>>,
+    pub(crate) clean_up: CleanUp,
     /// The holder of locks that name none. It has the process ID, so no static may keep it.
     pub(crate) this_process: OnceLock<HolderInfo>,
     /// What the handshake measured; zero before.
@@ -72,42 +71,12 @@ impl LeaseClient {
     /// The default timeout of one store operation. It restarts with each slow answer that the operation gets.
     pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Creates a client for `backend`. `watchdog` renews its leases.
-    ///
-    /// It uses `backend` as it is. For a store that may take part in a migration, use [`LeaseClient::open`].
-    pub fn new(backend: impl LeaseBackend, watchdog: &Watchdog) -> Self {
-        Self::with_backend(Arc::new(backend), watchdog)
-    }
-
-    /// As [`LeaseClient::new`], for a shared backend.
-    pub fn with_backend(backend: Arc<dyn LeaseBackend>, watchdog: &Watchdog) -> Self {
-        Self::with_default_timeout(backend, watchdog, Self::OPERATION_TIMEOUT)
-    }
-
-    /// As [`LeaseClient::with_backend`], with an upper bound for each store operation, however many requests it takes.
-    pub fn with_operation_timeout(
-        backend: Arc<dyn LeaseBackend>,
-        watchdog: &Watchdog,
-        timeout: Duration,
-    ) -> Self {
-        Self::build(backend, watchdog, timeout, true)
-    }
-
-    /// As [`LeaseClient::with_backend`], with `timeout` in place of [`LeaseClient::OPERATION_TIMEOUT`].
-    #[doc(hidden)]
-    pub fn with_default_timeout(
-        backend: Arc<dyn LeaseBackend>,
-        watchdog: &Watchdog,
-        timeout: Duration,
-    ) -> Self {
-        Self::build(backend, watchdog, timeout, false)
-    }
-
-    fn build(
+    pub(crate) fn build(
         backend: Arc<dyn LeaseBackend>,
         watchdog: &Watchdog,
         timeout: Duration,
         is_timeout_given: bool,
+        clean_up: Option<Step>,
     ) -> Self {
         #[cfg(leasehold_mutants)]
         let (backend, timeout) = crate::mutant::misled(backend, timeout);
@@ -128,7 +97,7 @@ impl LeaseClient {
             waited: Waited::default(),
             token_marks: TokenMarks::default(),
             revocations: OnceLock::new(),
-            semaphores: Mutex::default(),
+            clean_up: CleanUp::new(clean_up),
             this_process: OnceLock::new(),
             round_trip_nanos: AtomicU64::new(0),
             failed_at: AtomicU64::new(0),
@@ -140,7 +109,7 @@ impl LeaseClient {
     pub(crate) fn over(&self, wrapper: Arc<dyn LeaseBackend>) -> Self {
         let round_trip = self.round_trip();
         let mut client =
-            Self::build(wrapper, &self.0.watchdog, self.wrapper_timeout(), self.0.is_timeout_given);
+            Self::build(wrapper, &self.0.watchdog, self.wrapper_timeout(), self.0.is_timeout_given, None);
         if let Some(inner) = Arc::get_mut(&mut client.0) {
             inner.pending = Arc::clone(&self.0.pending);
         }
@@ -148,6 +117,12 @@ impl LeaseClient {
             client.set_round_trip(round_trip);
         }
         client
+    }
+
+    /// Another client of the same backend, whose failures and pending writes are not the user's.
+    pub(crate) fn apart(&self) -> Self {
+        let ClientInner { backend, watchdog, operation_timeout, is_timeout_given, .. } = &*self.0;
+        Self::build(Arc::clone(backend), watchdog, *operation_timeout, *is_timeout_given, None)
     }
 
     pub(crate) fn wrapper_timeout(&self) -> Duration {
@@ -228,6 +203,8 @@ impl LeaseClient {
     ///
     /// A program that should finish its writes through a failover calls [`LeaseClient::flush`] first.
     ///
+    /// If a second of `limit` is left, it sometimes uses that to [remove unused records](LeaseClient::collect_garbage).
+    ///
     /// Release your leases first: any that are still held are no longer renewed, and expire.
     ///
     /// # Cancel safety
@@ -237,9 +214,11 @@ impl LeaseClient {
             return 0;
         }
         self.0.closed.store(true, Ordering::Release);
+        let began = self.now();
         if !mutant!(ShutdownDoesNotWait) {
             self.await_cleanups(limit).await;
         }
+        self.finish_clean_up(limit.saturating_sub(self.now().since(began))).await;
         let _ = self.by(self.now() + self.0.operation_timeout, self.0.backend.close()).await;
         self.report_unfinished()
     }
@@ -325,6 +304,7 @@ impl Drop for LeaseClient {
 
 impl Drop for ClientInner {
     fn drop(&mut self) {
+        self.clean_up.stop_timer();
         self.watchdog.shared().remove_group(self.group);
     }
 }

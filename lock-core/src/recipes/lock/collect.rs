@@ -8,10 +8,11 @@ use tokio::sync::OnceCell;
 
 use super::Error;
 use super::limit::{Collected, LimitRecord};
+use super::period_clock::OwnClock;
 use crate::kit::fence::high_water_mark;
 use crate::kit::kinds::{RecordKind, Removal};
 use crate::kit::readers::forget_if_ended;
-use crate::{BackendError, Contention, Effect, ErrorKind, Inspection, LeaseClient, LeaseName};
+use crate::{BackendError, Contention, Effect, ErrorKind, Inspection, LeaseClient, LeaseName, Token};
 
 const OP: &str = "collect";
 /// The most records that are examined at once.
@@ -20,6 +21,28 @@ const AT_ONCE_MAX: u128 = 16;
 const ROUND_TRIPS_EACH: u128 = 16;
 /// A client that is killed while it removes a name's values blocks the name for this long.
 const FORGET_TTL: Duration = Duration::from_secs(10);
+
+/// What the records of one collection share.
+pub(super) struct Collection {
+    /// Records that were written more recently stay.
+    age: Duration,
+    pub(super) own_clock: OwnClock,
+    /// The time by which keys are deleted, once one has seemed expired.
+    pub(super) time: OnceCell<u64>,
+    keeps_limits: AtomicBool,
+}
+
+impl Collection {
+    pub(super) fn new(age: Duration, own_clock: OwnClock) -> Self {
+        Collection { age, own_clock, time: OnceCell::new(), keeps_limits: AtomicBool::new(false) }
+    }
+
+    /// Whether a record with this mark is too recent. Tokens roughly follow the time, and no safety depends on the answer.
+    pub(super) fn spares(&self, client: &LeaseClient, mark: Token) -> bool {
+        Duration::from_micros(mark.native().abs_diff(client.0.watchdog.context().clock().unix_micros()))
+            < self.age
+    }
+}
 
 impl LeaseClient {
     /// Does what `leasehold gc` does, and returns the number of removed records. It removes:
@@ -31,6 +54,9 @@ impl LeaseClient {
     ///
     /// Records stay if the store cannot remove them, and fenced ones also if the login may not. Each request has its own
     /// timeout, and other clients may keep running.
+    ///
+    /// On most stores, clients also do this by themselves, in small steps: on a timer, and sometimes in
+    /// [`shutdown`](LeaseClient::shutdown). The environment variable `LEASEHOLD_NO_CLEAN_UP=1` switches that off.
     ///
     /// # Errors
     /// The store's error; [`ErrorKind::Unsupported`] if it has no admin operations. A retry removes the rest.
@@ -64,8 +90,8 @@ impl LeaseClient {
         let (Some(movable), Some(_)) = (facets.movable, facets.fenced) else { return Ok(()) };
         let each = self.round_trip().as_nanos().max(1) * ROUND_TRIPS_EACH;
         let at_once = (self.0.operation_timeout.as_nanos() / each).clamp(1, AT_ONCE_MAX) as usize;
-        let (keeps_limits, checked_time) = (AtomicBool::new(false), OnceCell::new());
-        let collect = |record: LeaseName| self.collect_record(record, &keeps_limits, &checked_time).boxed();
+        let collection = Collection::new(Duration::ZERO, OwnClock::Trusted);
+        let collect = |record: LeaseName| self.collect_record(record, &collection).boxed();
         let mut counts = movable.fenced_names().map_ok(collect).try_buffer_unordered(at_once);
         while let Some(count) = counts.try_next().await? {
             *removed += count;
@@ -73,15 +99,20 @@ impl LeaseClient {
         Ok(())
     }
 
-    async fn collect_record(
+    pub(super) async fn collect_record(
         &self,
         record: LeaseName,
-        keeps_limits: &AtomicBool,
-        checked_time: &OnceCell<u64>,
+        collection: &Collection,
     ) -> Result<u64, BackendError> {
         let Some(kind) = RecordKind::of(&record) else { return Ok(0) };
         let Some(name) = RecordKind::lock_of(&record, kind.removal()) else { return Ok(0) };
-        let store = &**self.backend();
+        let (store, keeps_limits) = (&**self.backend(), &collection.keeps_limits);
+        if !collection.age.is_zero() && matches!(kind.removal(), Removal::WithGroup | Removal::WhenIdle) {
+            let mark = high_water_mark(self.values_for("garbage collection")?, &record);
+            if collection.spares(self, self.bounded(OP, Effect::Unknown, mark).await?) {
+                return Ok(0);
+            }
+        }
         let removed = match kind.removal() {
             Removal::WithGroup => {
                 forget_if_ended(store, store, &record).await.map(u64::from).map_err(Error::from)
@@ -92,7 +123,7 @@ impl LeaseClient {
                 keeps_limits.fetch_or(matches!(collected, Ok(Collected::StoreCannot)), Ordering::Relaxed);
                 collected.map(|collected| u64::from(collected == Collected::Removed))
             }
-            Removal::WhenSpent => self.lock(&name).collect_spent(&name, kind, record, checked_time).await,
+            Removal::WhenSpent => self.lock(&name).collect_spent(&name, kind, record, collection).await,
             Removal::AsLease | Removal::Never => Ok(0),
         };
         match removed {

@@ -7,12 +7,12 @@ mod options;
 mod all;
 #[cfg(feature = "calendar")]
 mod calendar;
+pub(crate) mod clean_up;
 mod collect;
 mod detached;
 mod election;
 mod error;
 mod former_holder;
-mod idle_limits;
 mod limit;
 mod once;
 mod period;

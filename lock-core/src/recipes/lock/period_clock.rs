@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::period_pages::Entry;
 use super::{Error, Lock, names_of};
+use crate::contract::sweep::StoreClock;
 use crate::kit::kinds::RecordKind;
 use crate::{LeaseName, OwnerId, Token, TokenSource};
 
@@ -14,22 +15,56 @@ const AHEAD_MAX_MS: u64 = 5_000;
 /// The lease that shows the store's clock is released at once.
 const PROBE_TTL: Duration = Duration::from_secs(30);
 
+/// How far this host's clock is believed where the store has none to compare it with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum OwnClock {
+    /// An operator has asked for the deletion, or the clock has run steadily.
+    Trusted,
+    /// Only the store's clock can confirm it.
+    NeedsWitness,
+    /// The store shares it, and it has not run steadily.
+    Doubted,
+}
+
 impl Lock {
     fn tokens_show_the_clock(&self) -> bool {
         self.options.client.profile().token == TokenSource::Value
     }
 
-    /// This host's time, or the store's time at the grant of `token` if that is clearly earlier.
-    pub(super) fn time_checked_by(&self, token: Token) -> u64 {
-        let (own, store) = (self.now_unix_ms(), token.native() / 1_000);
-        if self.tokens_show_the_clock() && own > store + AHEAD_MAX_MS { store } else { own }
+    /// This host's time, or the store's if that is clearly earlier.
+    fn time_checked_against(&self, store_us: u64) -> u64 {
+        let (own, store) = (self.now_unix_ms(), store_us / 1_000);
+        if own > store + AHEAD_MAX_MS { store } else { own }
     }
 
-    /// As [`Lock::time_checked_by`], for a caller that holds no lease.
-    pub(super) async fn checked_time(&self) -> Result<u64, Error> {
-        if !self.tokens_show_the_clock() {
-            return Ok(self.now_unix_ms());
+    fn time_checked_by(&self, token: Token) -> u64 {
+        if self.tokens_show_the_clock() {
+            self.time_checked_against(token.native())
+        } else {
+            self.now_unix_ms()
         }
+    }
+
+    /// The time by which a collection or a reset deletes keys; zero if none is certain. `token` is that of a new grant.
+    pub(super) async fn checked_time(&self, own: OwnClock, token: Option<Token>) -> Result<u64, Error> {
+        let client = &self.options.client;
+        let clock = match client.backend().facets().sweep {
+            _ if own == OwnClock::Doubted => StoreClock::Unknown,
+            Some(sweep) => sweep.clock().await,
+            None => StoreClock::InTokens,
+        };
+        match (clock, token) {
+            (StoreClock::At(store_us), _) => Ok(self.time_checked_against(store_us)),
+            (StoreClock::Unknown, _) => Ok(0),
+            _ if !self.tokens_show_the_clock() => {
+                Ok(if own == OwnClock::Trusted { self.now_unix_ms() } else { 0 })
+            }
+            (_, Some(token)) => Ok(self.time_checked_by(token)),
+            (_, None) => self.time_checked_by_a_grant().await,
+        }
+    }
+
+    async fn time_checked_by_a_grant(&self) -> Result<u64, Error> {
         let client = &self.options.client;
         let name = names_of(&LeaseName::new(OwnerId::random().to_hex())?)?.internal(RecordKind::Clock);
         let ttl = PROBE_TTL.max(client.profile().ttl_min).min(client.profile().ttl_max);

@@ -4,8 +4,7 @@
 //! it reads, so a removal at a mark that was read before the lock was seen free takes nothing from a later holder.
 //! A run that is recorded after its lease has ended can be removed, and then repeats.
 
-use tokio::sync::OnceCell;
-
+use super::collect::Collection;
 use super::period_keys::Keys;
 use super::period_record::Record;
 use super::{Error, Lock, names_of};
@@ -15,27 +14,29 @@ use crate::{Effect, LeaseName};
 
 impl Lock {
     /// Removes `record` if it is spent, and with an index its pages. Returns the number of removed records.
-    /// The records of one collection share `checked_time`.
     pub(super) async fn collect_spent(
         &self,
         name: &LeaseName,
         kind: RecordKind,
         record: LeaseName,
-        checked_time: &OnceCell<u64>,
+        collection: &Collection,
     ) -> Result<u64, Error> {
         let (client, names) = (&self.options.client, names_of(name)?);
         let values = client.values_for("a job that runs once per period")?;
         let Some(pages) = self.spent_pages(kind, self.now_unix_ms()).await? else { return Ok(0) };
-        let unix_ms = match kind {
-            RecordKind::Periods => self.now_unix_ms(),
-            _ => *checked_time.get_or_try_init(|| self.checked_time()).await?,
-        };
         let mut records: Vec<_> = (0..pages).map(|index| names.key_page(index)).collect();
         records.push(record);
         let mut marks = Vec::new();
         for record in &records {
             marks.push(client.bounded("collect", Effect::Unknown, high_water_mark(values, record)).await?);
         }
+        if marks.iter().any(|mark| collection.spares(client, *mark)) {
+            return Ok(0);
+        }
+        let unix_ms = match kind {
+            RecordKind::Periods => self.now_unix_ms(),
+            _ => *collection.time.get_or_try_init(|| self.checked_time(collection.own_clock, None)).await?,
+        };
         if client.inspect(name).await?.is_taken() || self.spent_pages(kind, unix_ms).await? != Some(pages) {
             return Ok(0);
         }

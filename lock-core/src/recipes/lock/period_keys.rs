@@ -15,6 +15,7 @@ use std::collections::HashSet;
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 
+use super::period_clock::OwnClock;
 use super::period_pages::{Entry, Pages};
 use super::period_record::Record;
 use super::period_value::Content;
@@ -141,7 +142,8 @@ impl<'a> Keys<'a> {
         unix_ms: u64,
     ) -> Result<Vec<FinishedPeriod>, Error> {
         // An operator frees the space of expired keys without waiting for a later run.
-        self.pages.deletion_unix_ms = self.pages.lock.time_checked_by(writer.token);
+        self.pages.deletion_unix_ms =
+            self.pages.lock.checked_time(OwnClock::Trusted, Some(writer.token)).await?;
         let older = self.pages.remove_until(writer, unix_ms).await?;
         let latest = self.latest.extract_if(.., |entry| entry.requested_unix_ms <= unix_ms).collect();
         let removed = finished(older, latest, self.pages.now_unix_ms);

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
 
+use super::Error;
 use super::limit::{Caller, Limit, LimitRecord};
-use super::{Error, idle_limits};
 use crate::engine::acquire::Waiting;
 use crate::engine::modes::{Limits, Route};
 use crate::types::sync::MutexExt;
@@ -62,7 +62,6 @@ pub(super) async fn acquire(
     let state = Mutex::new(State { limit, stored: limit.encoded().into(), was_read: false, mismatch: None });
     let (semaphore, known) = (record.semaphore.clone(), Arc::new(Known { record, caller, state }));
     let client = waiting.client;
-    idle_limits::note_use(client, name);
     let outer = waiting.enclosing(|cell| cell.permits() > 0 && cell.name.given() == *name).await;
     let held: u32 = outer.iter().map(|lease| lease.cell.permits()).sum();
     let route = |is_emulated| {

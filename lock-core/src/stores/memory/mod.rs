@@ -23,6 +23,7 @@ mod member;
 mod movable;
 mod observe;
 mod permits;
+mod sweep;
 mod waiting;
 
 use std::convert::Infallible;
@@ -250,6 +251,7 @@ impl LeaseBackend for MemoryBackend {
     fn facets(&self) -> Facets<'_> {
         Facets {
             admin: Some(self),
+            sweep: Some(self),
             fenced: Some(self),
             movable: Some(self),
             member: Some(self),

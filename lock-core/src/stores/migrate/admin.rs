@@ -12,7 +12,9 @@ use super::decide::{self, Phase, Side};
 use super::groups::{is_read_locked, is_reader_slot};
 use super::record::RESERVED;
 use crate::contract::movable::migrating_reader;
+use crate::contract::sweep::{Sweep, SweepPage, SweepRequest, SweepScope};
 use crate::kit::readers::forget_groups_ended_in;
+use crate::stores::sweep::remove_free_names;
 use crate::{
     BackendError, Declared, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page,
     Released, Token,
@@ -88,6 +90,18 @@ async fn names_without(
     }
     found.truncate(limit);
     Ok(found)
+}
+
+#[async_trait]
+impl Sweep for MigratingBackend {
+    async fn remove_free_names(&self, request: &SweepRequest) -> Result<SweepPage<u64>, BackendError> {
+        let parts: Vec<_> = self.locked().await?.map(|side| self.at(side)).collect();
+        remove_free_names(&parts, request).await
+    }
+
+    fn scope(&self) -> SweepScope {
+        SweepScope::Composite
+    }
 }
 
 #[async_trait]

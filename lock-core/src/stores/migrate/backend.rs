@@ -519,6 +519,7 @@ impl LeaseBackend for MigratingBackend {
     fn facets(&self) -> Facets<'_> {
         Facets {
             admin: Some(self),
+            sweep: Some(self),
             fenced: Some(self),
             examine: Some(self),
             audit: self.audit_log().map(|_| self as _),

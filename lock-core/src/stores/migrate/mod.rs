@@ -65,5 +65,6 @@ pub use facets::DIAGNOSES;
 pub use guard::{guard_target, safeguard, safeguard_after};
 #[doc(hidden)]
 pub use min_epoch::with_min_epoch;
+pub(crate) use movable::is_migrating;
 pub use movable::{is_sealed, is_unfinished_target, moves_seal, paged_names};
 pub use store::Connector;

@@ -58,6 +58,12 @@ pub async fn is_unfinished_target(store: &dyn LeaseBackend) -> Result<bool, Back
     Ok(record_in(store, Part::In).await?.is_some_and(|record| record.is_unfinished()))
 }
 
+/// Whether clients may hold this store's names in another store too.
+pub(crate) async fn is_migrating(store: &dyn LeaseBackend) -> Result<bool, BackendError> {
+    let is_source = record_in(store, Part::Out).await?.is_some_and(|record| record.stage != Stage::Source);
+    Ok(is_source || is_unfinished_target(store).await?)
+}
+
 /// What a part of the record says; none where there is no record, or the store cannot take part in a migration.
 async fn record_in(store: &dyn LeaseBackend, part: Part) -> Result<Option<MigrationRecord>, BackendError> {
     let facets = store.facets();

@@ -16,7 +16,9 @@ use super::fenced::floor_of;
 use super::nodes::{NAME, Nodes, STRAGGLERS};
 use super::quarantine::PATIENCE;
 use super::view;
+use crate::contract::sweep::{Sweep, SweepPage, SweepRequest, SweepScope};
 use crate::kit::backoff::Backoff;
+use crate::stores::sweep::remove_free_names;
 use crate::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page,
     Released, Token,
@@ -32,6 +34,19 @@ fn admin<'a>(store: &'a dyn LeaseBackend, op: &'static str) -> Result<&'a dyn Le
         // why: nobody has been asked.
         BackendError::refusal(ErrorKind::Unsupported, NAME, op, message)
     })
+}
+
+#[async_trait]
+impl Sweep for QuorumBackend {
+    async fn remove_free_names(&self, request: &SweepRequest) -> Result<SweepPage<u64>, BackendError> {
+        self.refuse_closed("collect")?;
+        let parts: Vec<_> = self.nodes.stores.iter().map(|store| &**store).collect();
+        remove_free_names(&parts, &SweepRequest { is_node: true, ..request.clone() }).await
+    }
+
+    fn scope(&self) -> SweepScope {
+        SweepScope::Composite
+    }
 }
 
 #[async_trait]

@@ -277,6 +277,7 @@ impl LeaseBackend for QuorumBackend {
         let keeps_values = self.nodes.keeps_values();
         Facets {
             admin: Some(self),
+            sweep: Some(self),
             examine: Some(self),
             fenced: keeps_values.then_some(self as _),
             movable: keeps_values.then_some(self as _),

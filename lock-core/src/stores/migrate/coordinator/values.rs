@@ -27,7 +27,7 @@ use crate::migrate::granted_token;
 use crate::migrate::{Movable, NameStream};
 use crate::stores::migrate::groups::is_bookkeeping;
 use crate::stores::migrate::record::{Change, Part, Place, RESERVED, reserved};
-use crate::{BackendError, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, Token};
+use crate::{BackendError, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, RecordKind, Token};
 
 /// The key of the last [`Batch`], beside the record; and of the id of the last one that is done, under [`DONE`].
 const BATCH: &str = "batch";
@@ -66,9 +66,13 @@ impl Kept {
 }
 
 /// The names whose values move: not those that migrations keep for themselves, nor those of a group of readers. Each
-/// store has groups of its own, and a copy would close them or hide their members.
+/// store has groups of its own, and a copy would close them or hide their members. The clean-up's position stays too.
 pub(super) fn moving(store: &dyn Movable) -> NameStream<'_> {
-    let stays = |name: &LeaseName| name.as_str().starts_with(RESERVED) || is_bookkeeping(name);
+    let stays = |name: &LeaseName| {
+        name.as_str().starts_with(RESERVED)
+            || is_bookkeeping(name)
+            || RecordKind::of(name) == Some(RecordKind::CleanUp)
+    };
     store.fenced_names().try_filter(move |name| ready(!stays(name))).boxed()
 }
 
