@@ -21,7 +21,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_backend_common::call::Call;
@@ -72,17 +72,6 @@ pub(crate) struct Budget {
     pub(crate) warming: Flag,
 }
 
-/// Where the collection of free rows is ([`crate::lease::upkeep`]).
-#[derive(Debug, Default)]
-pub(crate) struct Upkeep {
-    pub(crate) grants: AtomicU32,
-    pub(crate) running: Flag,
-    /// The server's estimate of the rows, when this client connected.
-    pub(crate) names: AtomicI64,
-    /// The last name that was walked over.
-    pub(crate) after: Mutex<String>,
-}
-
 /// What all clones of a backend share.
 pub(crate) struct Store {
     pub(crate) config: Arc<PostgresConfig>,
@@ -99,7 +88,6 @@ pub(crate) struct Store {
     pub(crate) lacks_heartbeats: AtomicBool,
     /// When this client last looked for the column `queue`.
     pub(crate) queue_sought_at: Mutex<BootTime>,
-    pub(crate) upkeep: Upkeep,
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
@@ -130,7 +118,6 @@ impl Store {
             listener_calls: ListenerCalls::default(),
             lacks_heartbeats: AtomicBool::new(false),
             queue_sought_at: Mutex::new(conn.now()),
-            upkeep: Upkeep::default(),
             released: ReleasedNames::default(),
             // Overdue calls always leave one for the next try.
             renewals: Pool::new(Purpose::Renewals, overdue::POOLED_MAX + 1),

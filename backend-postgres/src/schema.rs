@@ -9,7 +9,6 @@
 //! and finds the work done.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_backend_common::call::Call;
@@ -124,7 +123,6 @@ pub(crate) async fn may_write_history(
 async fn usable(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<Found, BackendError> {
     let op = call.op();
     let mut found = Found::look(call, store, purpose).await?;
-    store.upkeep.names.store(found.names, Ordering::Relaxed);
     if let Some(what) = found.judge(op)? {
         let is_absent = !TABLES.iter().any(|table| found.has(table));
         if is_absent && !store.context.may_create() && store.config.schema == SchemaMode::Auto {
@@ -215,8 +213,6 @@ struct Found {
     has_queue: bool,
     /// Whether this role may alter the tables.
     is_owner: bool,
-    /// The server's estimate of the rows of leases.
-    names: i64,
     /// Rows of `meta`, where they may be read.
     version: Option<i64>,
     floor: Option<i64>,
@@ -240,7 +236,6 @@ impl Found {
             foreign: get(op, row, "foreign_objects")?,
             has_queue: get(op, row, "has_queue")?,
             is_owner: get(op, row, "is_owner")?,
-            names: get(op, row, "names")?,
             version: get(op, row, "version")?,
             floor: get(op, row, "floor")?,
             namespace: store.config.namespace.as_str().to_owned(),

@@ -1,9 +1,11 @@
 //! What the conformance suite cannot arrange: exact interleavings and stored bytes.
 
+mod clean_up;
 mod distance;
 mod endurance;
 mod golden;
 mod joint;
+mod keys;
 mod link;
 mod readers;
 mod standby;
