@@ -19,7 +19,9 @@ use crate::{Bench, Failed, Node};
 
 /// The sequences that are chosen for a situation reach it within this many steps, which a slow store manages too.
 const SHORT: usize = 10;
-/// The time for those sequences. They usually take less than a second.
+/// Each time that this many draws were useless, they may take one step more. A long search would starve on a busy machine.
+const DRAWS_PER_STEP: usize = 4;
+/// The time that the store has for those sequences. They usually take less than a second.
 const COVERAGE_TIME: Duration = Duration::from_secs(20);
 /// The most sequences that follow them, and the time after which no further one starts.
 const SEQUENCES: u32 = 96;
@@ -68,13 +70,17 @@ pub(crate) async fn agree(bench: &Bench, primitive: Primitive) -> Result<(), Fai
     let mut progress = Progress { missing: coverage::required(promises), ..Progress::default() };
     let run = Run { bench, nodes: &nodes, seed, promises: Promises { can_expire: false, ..promises } };
 
-    let started = Instant::now();
-    while !progress.missing.is_empty() && started.elapsed() < COVERAGE_TIME {
+    let (mut spent, mut useless) = (Duration::ZERO, 0);
+    while !progress.missing.is_empty() && spent < COVERAGE_TIME {
         let tree = draw()?;
         let steps = coverage::steps_to(&progress.missing, &tree.current(), run.promises);
-        if let Some(steps) = steps.filter(|steps| *steps <= SHORT) {
-            run.check(tree, steps, &mut progress).await?;
-        }
+        let Some(steps) = steps.filter(|steps| *steps <= SHORT + useless / DRAWS_PER_STEP) else {
+            useless += 1;
+            continue;
+        };
+        let started = Instant::now();
+        run.check(tree, steps, &mut progress).await?;
+        (spent, useless) = (spent + started.elapsed(), 0);
     }
     // A third party's store need not count its waiters, and no sequence with a queue is conclusive then.
     in_time!(
