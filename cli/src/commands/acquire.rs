@@ -141,7 +141,7 @@ impl Acquiring<'_> {
         let client = self.unless_interrupted(admission.repeat(&mut waited, connect)).await?;
         let granted = self.unless_interrupted(self.granted(&client, waited)).await;
         let Err(mut failure) = granted.and_then(|grant| self.hand_over(grant)) else {
-            client.finish_clean_up(self.op_timeout).await;
+            client.finish_clean_up(self.admission.target.op_timeout).await;
             finish(&client, watchdog, CLEAN_UP_LIMIT).await;
             return Ok(());
         };
