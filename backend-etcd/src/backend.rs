@@ -40,7 +40,6 @@ impl EtcdBackend {
             // Servers count by a monotonic clock, round up, and end leases late rather than early.
             .with_margin(Duration::from_millis(5))
             .with_batch_max(512)
-            .with_attempts_max(1)
             .with_wait(WaitMode::Notify)
             .with_durability(Durability::Replicated)
             .with_shared(Declared::Yes)

@@ -34,7 +34,6 @@ impl ZkBackend {
             // Servers count by a monotonic clock, and end sessions late rather than early.
             .with_margin(Duration::from_millis(5))
             .with_batch_max(1024)
-            .with_attempts_max(64)
             .with_wait(WaitMode::Notify)
             .with_durability(Durability::Replicated)
             .with_keep_for(Declared::Yes);

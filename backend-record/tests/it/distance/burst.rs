@@ -77,3 +77,13 @@ async fn a_reader_passes_one_that_is_no_longer_polled() {
     assert!(poll_immediate(&mut forgotten).await.is_none());
     drop(timeout(SECOND * 5, lock.try_acquire()).await.expect("in time").expect("granted"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn distant_readers_that_have_not_asked_yet_time_out_as_held() {
+    let far = Far::new(NEAR * 16, 128);
+    let _writer = far.client().await.lock("doc").acquire().await.expect("free");
+    let lock = far.client().await.lock("doc").shared().wait(SECOND / 2);
+    for result in join_all((0..100).map(|_| lock.acquire())).await {
+        assert!(result.as_ref().is_err_and(Error::is_held), "{result:?}");
+    }
+}

@@ -36,6 +36,8 @@ pub(super) struct Status {
     is_asking: bool,
     /// The last grant or refusal.
     pub(super) answered_at: Option<BootTime>,
+    /// That refusal, if it applies to every task of the queue.
+    pub(super) refusal: Option<Box<Contention>>,
     /// The last failure since then, and its time.
     pub(super) failure: Option<(BackendError, BootTime)>,
     /// When an attempt last ended, or a task passed the queue.
@@ -128,6 +130,7 @@ impl Place {
         let on_result = lock(&self.queues.0).get_mut(&self.name).and_then(|queue| {
             queue.status = Status {
                 is_asking: false,
+                refusal: None,
                 answered_at: if failure.is_some() { queue.status.answered_at } else { Some(now) },
                 failure: failure.map(|error| (error.for_unsent_call(), now)),
                 moved_at: Some(now),
@@ -136,6 +139,13 @@ impl Place {
         });
         if let Some(on_result) = on_result {
             on_result.notify_waiters();
+        }
+    }
+
+    /// The answer that it has just reported applies to every task.
+    pub(super) fn share(&self, refusal: &Contention) {
+        if let Some(queue) = lock(&self.queues.0).get_mut(&self.name).filter(|queue| queue.members > 1) {
+            queue.status.refusal = Some(Box::new(refusal.clone()));
         }
     }
 

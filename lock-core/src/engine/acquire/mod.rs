@@ -39,7 +39,7 @@ use meter::Acquiring;
 use readers::Gate;
 use step::{Action, Blocker, Event, Subscription, WaitState};
 pub(crate) use step::{FIRST_WAIT, Role};
-use throttle::Ticket;
+use throttle::{Ticket, Unserved};
 
 /// How long a waiter stays for the removal of its queue entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
@@ -224,19 +224,29 @@ impl<'a> Waiting<'a> {
             // An exclusive grant is reported with its holder.
             let own = place.iter().filter(|_| event != Event::Granted || route.is_some());
             report(own.chain(ticket.iter().flat_map(Ticket::places)), event, error.as_ref(), now);
-            if !matches!(action, Action::Attempt | Action::Subscribe(_) | Action::Revise { .. }) {
+            if let (Some(ticket), Some(route), Event::Refused { .. }) = (&ticket, route, event) {
+                ticket.share(route, &seen);
+            }
+            if !matches!(action, Action::Attempt | Action::Revise { .. }) {
                 ticket = None;
             }
             let is_arriving = event == Event::Start(role);
-            // The one task that waits for permits in the store needs no ticket.
+            let is_called = event == Event::Woken { lag: Some(Duration::ZERO) }
+                || waiter.as_ref().is_some_and(|(_, waiter)| waiter.is_first());
+            // Places bound the tasks that wait in the store. Their polls need no ticket, or their entries would expire.
+            let is_poll = !is_called && matches!(event, Event::Subscribed { .. } | Event::Woken { .. });
             if let (Action::Attempt, Some(route), None) = (action, route, &ticket)
-                && (role == Role::Reader || place.is_none())
+                && (place.is_none() || (role == Role::Reader && !is_poll))
             {
                 let deadline = self.state.deadline();
                 let mut taking = Box::pin(Ticket::take(client, route, place.is_some(), now, deadline));
                 match gate.beside(taking.as_mut()).await {
                     Ok(taken) => (ticket, pursuit.late_from) = (Some(taken), Some(now.max(deadline))),
-                    Err(failure) => {
+                    Err(Unserved::Held(refusal)) => {
+                        (seen, event) = (*refusal, Event::Hopeless);
+                        continue;
+                    }
+                    Err(Unserved::Failed(failure)) => {
                         event = failed(error.insert(failure.with_name(name).into()).backend());
                         continue;
                     }
@@ -245,10 +255,7 @@ impl<'a> Waiting<'a> {
             if let (Some(place), Action::Attempt) = (&place, action) {
                 place.asks();
             }
-            let is_called = |(_, waiter): &(OwnerId, Box<dyn Waiter>)| {
-                event == Event::Woken { lag: Some(Duration::ZERO) } || waiter.is_first()
-            };
-            let prefetch = self.prefetch.filter(|_| waiter.as_ref().is_some_and(is_called));
+            let prefetch = self.prefetch.filter(|_| is_called);
             event = match action {
                 Action::Enter(_) if deadlock.is_some() => {
                     Event::AtHead { pause: None, has_just_waited: false }

@@ -14,7 +14,7 @@ use futures_util::future::poll_immediate;
 
 use super::local_queue::{LocalQueues, Place};
 use crate::engine::modes::Route;
-use crate::{BackendError, BootTime, ErrorKind, LeaseClient, Profile};
+use crate::{BackendError, BootTime, Contention, ErrorKind, LeaseClient, Profile};
 
 /// While a queue stands still, one task passes it in this time. The futures at its head may no longer be polled.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -39,31 +39,53 @@ pub(super) fn waiting_readers_max(client: &LeaseClient) -> usize {
     client.profile().attempts_max.max(Profile::ATTEMPTS_MAX).saturating_mul(WAITERS_PER_ATTEMPT)
 }
 
+/// Why a task got no ticket. It has sent nothing.
+pub(super) enum Unserved {
+    /// Its wait is over, and the store has just refused a task ahead of it.
+    Held(Box<Contention>),
+    /// The client is overloaded, or the attempts ahead fail.
+    Failed(BackendError),
+}
+
+/// The times of one wait for a ticket.
+#[derive(Clone, Copy)]
+struct Times {
+    began: BootTime,
+    /// The end of the caller's wait.
+    deadline: BootTime,
+    overloaded_at: BootTime,
+}
+
 /// The right to make attempts. It passes on when it is dropped.
 pub(super) struct Ticket([Option<Place>; 2]);
 
 impl Ticket {
     /// Waits from `began` until the caller's `deadline`, but at least for most of the operation timeout.
-    ///
-    /// # Errors
-    /// The client is overloaded, or the attempts ahead fail. Nothing was sent.
     pub(super) async fn take(
         client: &LeaseClient,
         route: &Route,
         is_waiting: bool,
         began: BootTime,
         deadline: BootTime,
-    ) -> Result<Self, BackendError> {
+    ) -> Result<Self, Unserved> {
         let Throttle { arrivals, attempts, .. } = &client.0.throttle;
-        let until = deadline.max(began + client.0.operation_timeout / 4 * 3);
-        let arrival = if is_waiting { None } else { enter(client, arrivals, route, began, until).await? };
-        let attempt = enter(client, attempts, route, began, until).await;
-        if let (Some(arrival), Err(error)) = (&arrival, &attempt)
-            && client.now() < until
+        let overloaded_at = deadline.max(began + client.0.operation_timeout / 4 * 3);
+        let times = Times { began, deadline, overloaded_at };
+        let arrival = if is_waiting { None } else { enter(client, arrivals, route, times).await? };
+        let attempt = enter(client, attempts, route, times).await;
+        if let (Some(arrival), Err(Unserved::Failed(error))) = (&arrival, &attempt)
+            && client.now() < overloaded_at
         {
             arrival.report(Some(error), client.now());
         }
         Ok(Ticket([attempt?, arrival]))
+    }
+
+    /// Passes a refusal on to the tasks behind, unless one of them could be admitted in spite of it.
+    pub(super) fn share(&self, route: &Route, refusal: &Contention) {
+        if !refusal.is_transient && route.terms().is_none_or(|it| it.count == 1 && it.usable >= it.capacity) {
+            self.places().for_each(|place| place.share(refusal));
+        }
     }
 
     pub(super) fn places(&self) -> impl Iterator<Item = &Place> {
@@ -76,9 +98,8 @@ async fn enter(
     client: &LeaseClient,
     queues: &Arc<LocalQueues>,
     route: &Route,
-    began: BootTime,
-    until: BootTime,
-) -> Result<Option<Place>, BackendError> {
+    Times { began, deadline, overloaded_at }: Times,
+) -> Result<Option<Place>, Unserved> {
     let (name, profile) = (&route.local, client.profile());
     // Emulated holders write records of their own, so their attempts do not conflict.
     let width = profile.attempts_max.max(if route.is_emulated { Profile::ATTEMPTS_MAX } else { 1 });
@@ -88,24 +109,33 @@ async fn enter(
     }
     loop {
         let since = client.now();
-        let check_at = since + PATIENCE.max(client.round_trip() * PATIENCE_ATTEMPTS);
-        if let Some(place) = client.by(check_at.min(until), &mut entering).await {
+        let stalled_at = since + PATIENCE.max(client.round_trip() * PATIENCE_ATTEMPTS);
+        let end = stalled_at.min(if since < deadline { deadline } else { overloaded_at });
+        if let Some(place) = client.by(end, &mut entering).await {
             return Ok(Some(place));
         }
         let (now, status) = (client.now(), queues.status(name));
+        if let Some(refusal) = status.refusal.filter(|_| now >= deadline && status.answered_at > Some(began))
+        {
+            return Err(Unserved::Held(refusal));
+        }
         if let Some((error, _)) =
             status.failure.filter(|(_, at)| *at >= began && status.answered_at < Some(since))
         {
-            return Err(error.with_failing_since(began.max(status.answered_at.unwrap_or(began))));
+            let failing_since = began.max(status.answered_at.unwrap_or(began));
+            return Err(Unserved::Failed(error.with_failing_since(failing_since)));
         }
         // A sleep ends early if the client is unusable, which the attempt reports.
-        let is_early = now < check_at.min(until);
-        if is_early || queues.may_pass(name, if now < check_at { began } else { since }, now) {
+        if now < end
+            || (now >= stalled_at && queues.may_pass(name, since, now))
+            || (now >= overloaded_at && queues.may_pass(name, began, now))
+        {
             return Ok(None);
         }
-        if now >= until {
+        if now >= overloaded_at {
             // why: the request was not sent.
-            return Err(BackendError::refusal(ErrorKind::Unavailable, profile.name, "acquire", OVERLOADED));
+            let error = BackendError::refusal(ErrorKind::Unavailable, profile.name, "acquire", OVERLOADED);
+            return Err(Unserved::Failed(error));
         }
     }
 }
