@@ -2,7 +2,7 @@
 
 use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 use leasehold_core::testing::TestStore;
-use leasehold_core::{Error, LeaseClient};
+use leasehold_core::{Error, LeaseClient, LeaseName, Token};
 use leasehold_record::{Body, Reading, RecordStore, StoreError, Written, async_trait};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -104,6 +104,15 @@ impl Fleet {
             client.lock(format!("user/{index}")).limit(2).run(async |_| ()).await?;
             let mail = client.lock(format!("mail/{index}")).once_for("k").forget_after(SECOND);
             mail.run(async |_| Ok::<_, Error>(())).await?;
+        }
+        if self.store.options.collects_in_background {
+            // What a step of that time has stored.
+            let unix_ms = self.time.watchdog().context().clock().unix_micros() / 1_000;
+            let (name, position) =
+                (LeaseName::new("leasehold:clean-up")?, format!(r#"{{"clock_ms":[0,{unix_ms}]}}"#));
+            let values = client.backend().facets().fenced.expect("fenced values");
+            let stored = values.put(&name, client.profile().name, position.as_bytes(), Token::FIRST).await?;
+            assert!(stored.accepted().is_ok());
         }
         drop(client);
         sleep(HOUR * 2).await;
@@ -238,7 +247,7 @@ async fn without_collection_in_the_background_free_names_stay() -> Result<(), Er
     fleet.litter(10).await?;
     assert!(fleet.short_runs(20).await?[19].is_zero());
     let _client = fleet.client().await?;
-    sleep(HOUR).await;
+    sleep(HOUR * 4).await;
     assert_eq!((fleet.records("lease/order/").len(), fleet.records("values/").len()), (10, 0));
     Ok(())
 }

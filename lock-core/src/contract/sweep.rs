@@ -103,7 +103,7 @@ pub enum StoreClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SweepScope {
     Server,
-    /// It has no clock but this host's, and grants so fast that free names cannot wait for the timer.
+    /// It grants so fast that free names cannot wait for the timer.
     LocalFile,
     /// A quorum or a migration: only free names go, and the position is not stored.
     Composite,

@@ -29,7 +29,7 @@ async fn unused_records_go_and_what_a_user_keeps_stays() -> Result<(), Error> {
         assert!(runs(client.lock("daily").once_per(DAY)).await?);
         client.lock("steps").run(async |lease| lease.steps("job").await.map(drop)).await??;
         let held = semaphore("held").acquire().await?;
-        store.pass(HOUR).await;
+        store.pass(HOUR * 4).await;
         let mut kept = vec![
             "leasehold:clean-up",
             "leasehold:limit/held",
@@ -102,26 +102,29 @@ async fn keys_go_only_when_the_stores_clock_agrees() -> Result<(), Error> {
     for (clock, left) in [(StoreClock::At(1), 2), (StoreClock::Unknown, 2), (StoreClock::At(u64::MAX), 0)] {
         let (store, client) = with_a_key(clock, SweepScope::Server).await?;
         store.pass(DAY * 2).await;
-        assert_eq!(fenced(&client).await?.len(), left, "{clock:?}");
+        assert_eq!(key_records(&client).await?, left, "{clock:?}");
         client.collect_garbage().await?;
-        assert_eq!(fenced(&client).await?.len(), left, "{clock:?}");
+        assert_eq!(key_records(&client).await?, left, "{clock:?}");
     }
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_local_file_a_clock_that_has_jumped_is_not_believed_for_an_hour() -> Result<(), Error> {
-    let (store, client) = with_a_key(StoreClock::InTokens, SweepScope::LocalFile).await?;
-    store.pass(HOUR / 3).await;
-    store.clock().set_unix_micros(store.clock().unix_micros() + 365 * DAY.as_micros() as u64);
-    store.pass(HOUR).await;
-    assert_eq!(
-        fenced(&client).await?,
-        ["leasehold:clean-up", "leasehold:once-for/n", "leasehold:once-keys/n"]
-    );
-    store.pass(HOUR * 4).await;
-    assert_eq!(fenced(&client).await?, ["leasehold:clean-up"]);
+async fn a_clock_that_has_jumped_with_the_stores_is_not_believed_for_an_hour() -> Result<(), Error> {
+    for scope in [SweepScope::LocalFile, SweepScope::Server] {
+        let (store, client) = with_a_key(StoreClock::InTokens, scope).await?;
+        store.pass(HOUR / 3).await;
+        store.clock().set_unix_micros(store.clock().unix_micros() + 365 * DAY.as_micros() as u64);
+        store.pass(HOUR).await;
+        assert_eq!(key_records(&client).await?, 2);
+        store.pass(HOUR * 4).await;
+        assert_eq!(fenced(&client).await?, ["leasehold:clean-up"]);
+    }
     Ok(())
+}
+
+async fn key_records(client: &LeaseClient) -> Result<usize, Error> {
+    Ok(fenced(client).await?.iter().filter(|name| name.starts_with("leasehold:once-")).count())
 }
 
 /// A store with a key that expires in a day.

@@ -10,10 +10,8 @@ use crate::kit::events::ms;
 
 /// A pass that removes nothing multiplies the rest by this.
 const REST_GROWTH: u64 = 3;
-/// A host's clock is believed once it has kept pace with its boot clock for this long.
-const STEADY_FOR_MS: u64 = 3_600_000;
-/// The two clocks may drift apart by this much.
-const DRIFT_MAX_MS: u64 = 5_000;
+/// A clock that has jumped ahead is not believed for this long.
+const DOUBT_MS: u64 = 3_600_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pace {
@@ -40,26 +38,23 @@ pub(crate) struct Position {
     pub(crate) records: Walk,
     /// Over the records of free names.
     pub(crate) names: Walk,
-    /// The wall clock and the boot clock, from when they last began to keep pace.
-    steady_since_ms: (u64, u64),
+    /// The wall clock in two earlier steps, an hour or more apart.
+    clock_ms: (u64, u64),
     /// The store has refused this position, so the one that it has is out of date.
     #[serde(skip)]
     pub(crate) is_unsaved: bool,
 }
 
 impl Position {
-    /// Notes a reading of both clocks, and returns whether the wall clock is believed.
-    pub(crate) fn is_clock_steady(&mut self, unix_ms: u64, boot_ms: u64) -> bool {
-        let (first_unix_ms, first_boot_ms) = self.steady_since_ms;
-        match boot_ms.checked_sub(first_boot_ms) {
-            Some(passed) if unix_ms.abs_diff(first_unix_ms.saturating_add(passed)) <= DRIFT_MAX_MS => {
-                passed >= STEADY_FOR_MS
-            }
-            _ => {
-                self.steady_since_ms = (unix_ms, boot_ms);
-                false
-            }
-        }
+    /// Notes a reading of the wall clock, and returns the latest time that an earlier step vouches for. The store's clock is
+    /// no second opinion if it runs on this host.
+    pub(crate) fn plausible_until_ms(&mut self, unix_ms: u64) -> u64 {
+        let (older, newer) = self.clock_ms;
+        self.clock_ms = match unix_ms.saturating_sub(newer) {
+            DOUBT_MS.. => (newer, unix_ms),
+            _ => (older.min(unix_ms), newer.min(unix_ms)),
+        };
+        self.clock_ms.0.saturating_add(DOUBT_MS)
     }
 }
 

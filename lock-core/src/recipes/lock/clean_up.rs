@@ -98,21 +98,15 @@ impl<'a> Step<'a> {
             return pace.rest_min;
         }
         let loaded = position.clone();
-        let own_clock = match self.sweep.scope() {
-            SweepScope::LocalFile if position.is_clock_steady(unix_ms, self.began.as_micros() / 1_000) => {
-                OwnClock::Trusted
-            }
-            SweepScope::LocalFile => OwnClock::Doubted,
-            _ => OwnClock::NeedsWitness,
-        };
+        let until_ms = if pace == Pace::NORMAL { position.plausible_until_ms(unix_ms) } else { u64::MAX };
         let (for_records, for_names) = if self.occasion == Occasion::Exit { EXIT_TIMES } else { TIMER_TIMES };
         let Position { records, names, .. } = position;
         if self.can_remove_records(records).await && self.resume(records) {
-            let collection = Collection::new(pace.age, own_clock);
+            let collection = Collection::new(pace.age, OwnClock::NeedsWitness { until_ms });
             let walked = self.walk_records(records, names, &collection, self.began + for_records).await;
             self.conclude(records, walked);
             // Only a stored reading lets a later process believe this clock.
-            self.must_save |= own_clock == OwnClock::Doubted && collection.time.initialized();
+            self.must_save |= until_ms < unix_ms && collection.time.initialized();
         }
         if self.resume(names) {
             let walked = self.walk_names(names, self.client.now() + for_names).await;

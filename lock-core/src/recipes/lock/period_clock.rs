@@ -18,12 +18,10 @@ const PROBE_TTL: Duration = Duration::from_secs(30);
 /// How far this host's clock is believed where the store has none to compare it with.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OwnClock {
-    /// An operator has asked for the deletion, or the clock has run steadily.
+    /// An operator has asked for the deletion.
     Trusted,
-    /// Only the store's clock can confirm it.
-    NeedsWitness,
-    /// The store shares it, and it has not run steadily.
-    Doubted,
+    /// The store's clock has to confirm it, and neither is believed beyond this time.
+    NeedsWitness { until_ms: u64 },
 }
 
 impl Lock {
@@ -49,11 +47,10 @@ impl Lock {
     pub(super) async fn checked_time(&self, own: OwnClock, token: Option<Token>) -> Result<u64, Error> {
         let client = &self.options.client;
         let clock = match client.backend().facets().sweep {
-            _ if own == OwnClock::Doubted => StoreClock::Unknown,
             Some(sweep) => sweep.clock().await,
             None => StoreClock::InTokens,
         };
-        match (clock, token) {
+        let time = match (clock, token) {
             (StoreClock::At(store_us), _) => Ok(self.time_checked_against(store_us)),
             (StoreClock::Unknown, _) => Ok(0),
             _ if !self.tokens_show_the_clock() => {
@@ -61,7 +58,8 @@ impl Lock {
             }
             (_, Some(token)) => Ok(self.time_checked_by(token)),
             (_, None) => self.time_checked_by_a_grant().await,
-        }
+        }?;
+        Ok(if let OwnClock::NeedsWitness { until_ms } = own { time.min(until_ms) } else { time })
     }
 
     async fn time_checked_by_a_grant(&self) -> Result<u64, Error> {
