@@ -141,8 +141,8 @@ impl Acquiring<'_> {
         let client = self.unless_interrupted(admission.repeat(&mut waited, connect)).await?;
         let granted = self.unless_interrupted(self.granted(&client, waited)).await;
         let Err(mut failure) = granted.and_then(|grant| self.hand_over(grant)) else {
-            client.finish_clean_up(self.admission.target.op_timeout).await;
-            finish(&client, watchdog, CLEAN_UP_LIMIT).await;
+            // A step of the clean-up would delay the exit, and a caller that is cancelled meanwhile loses the token.
+            finish(&client.without_clean_up(), watchdog, CLEAN_UP_LIMIT).await;
             return Ok(());
         };
         if !finish(&client, watchdog, admission.target.op_timeout).await {

@@ -158,10 +158,9 @@ impl Wrapper<'_> {
             Some(left) => left,
             None => client.flush(Duration::ZERO).await,
         };
-        tokio::select! {
-            biased;
-            () = self.told_to_stop() => {}
-            () = client.finish_clean_up(limit) => {}
+        // A step that has begun is not interrupted, because it would leave its leases behind.
+        if !stop::is_requested() {
+            client.finish_clean_up(limit).await;
         }
         crate::context::connect::finish(client, watchdog, Duration::ZERO).await;
         left.iter().all(|write| matches!(write.kind, WriteKind::History | WriteKind::Replica))

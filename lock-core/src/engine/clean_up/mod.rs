@@ -114,7 +114,10 @@ impl LeaseClient {
                     return drop(own.position.lock().await);
                 };
                 if is_chosen && self.sweep_scope() != Some(SweepScope::Guest) {
-                    step(&self.apart(), &mut position, own.pace(), Occasion::Exit).await;
+                    let apart = self.apart();
+                    step(&apart, &mut position, own.pace(), Occasion::Exit).await;
+                    // An abandoned removal has dropped a limit's guard, which would hold up the next caller.
+                    apart.await_cleanups(EXIT_LIMIT).await;
                 }
             };
             self.by(self.now() + EXIT_LIMIT, last_step).await;

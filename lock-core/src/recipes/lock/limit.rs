@@ -353,8 +353,15 @@ impl LimitRecord {
             self.write(guard, Limit { is_changing: true, ..old }).await?;
             is_unused = self.is_unused(old, true).await?;
         }
-        // After an error the removal may still arrive, so the limit stays marked. The next guard settles it.
-        if is_unused && self.client.forget_at(&self.name, guard.token()).await? {
+        // After an unknown outcome the removal may still arrive, so the limit stays marked. The next guard settles it.
+        let removed =
+            if is_unused { self.client.forget_at(&self.name, guard.token()).await } else { Ok(false) };
+        if let (Err(error), Some(old)) = (&removed, old)
+            && error.effect() == Effect::None
+        {
+            self.write(guard, Limit { is_changing: false, ..old }).await?;
+        }
+        if removed? {
             return Ok(Collected::Removed);
         }
         if guard.check().is_err() {
