@@ -1,7 +1,7 @@
 //! A held lease.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
@@ -48,6 +48,8 @@ struct Held {
     states: watch::Receiver<LeaseState>,
     /// A loss that the states do not show, because only the release or [`Held::check`] finds it.
     outcome: watch::Sender<Outcome>,
+    /// The limit whose stop margin has stopped the work.
+    stopped_by: Arc<OnceLock<EndReason>>,
     /// Of a leader: its client's `close()` ends the term at once.
     closing: Option<CancellationToken>,
     signals: Signals,
@@ -97,6 +99,11 @@ impl Held {
             }
             Ok(()) => return Ok(lease.remaining().saturating_sub(lease.stop_margin())),
         };
+        if let Some((_, limit)) =
+            lease.limit().filter(|(end, _)| *end <= self.context.now() + lease.stop_margin())
+        {
+            self.stopped_by.get_or_init(|| limit);
+        }
         lease.mark_cut_off();
         settle(&self.outcome, Outcome::Lost(message.clone()));
         Err(Failure::Lost(message))
@@ -171,7 +178,7 @@ impl Lease {
     ) -> Self {
         let (token, states) = (granted.lease.token().get(), granted.lease.states());
         let (slot, outcome) = (Arc::new(Mutex::new(Some(granted))), watch::Sender::new(Outcome::Open));
-        let held = Held { slot, states, outcome, closing, signals, context };
+        let held = Held { slot, states, outcome, closing, signals, context, stopped_by: Arc::default() };
         Lease { token, is_exclusive: options.is_exclusive(), held: Own::new(held) }
     }
 
@@ -221,12 +228,17 @@ impl Lease {
     /// Results in the option whose limit has ended the lease, or in `None` after any other end.
     fn overrun(&self, bell: &Bell) -> Fallible<Call> {
         let held = self.held.get()?;
-        let mut states = held.states.clone();
+        let (mut states, stopped_by) = (held.states.clone(), Arc::clone(&held.stopped_by));
         Call::start(&held.context, bell, async move {
-            Ok(match states.wait_for(LeaseState::is_over).await.as_deref() {
-                Ok(LeaseState::Ended(EndReason::MaxHold)) => Some("max_hold"),
-                Ok(LeaseState::Ended(EndReason::Deadline)) => Some("deadline"),
-                Ok(LeaseState::Ended(EndReason::NoProgress)) => Some("progress_every"),
+            let reason = match states.wait_for(LeaseState::is_over).await.as_deref() {
+                Ok(LeaseState::Ended(EndReason::Released)) => stopped_by.get().copied(),
+                Ok(LeaseState::Ended(reason)) => Some(*reason),
+                _ => None,
+            };
+            Ok(match reason {
+                Some(EndReason::MaxHold) => Some("max_hold"),
+                Some(EndReason::Deadline) => Some("deadline"),
+                Some(EndReason::NoProgress) => Some("progress_every"),
                 _ => None,
             })
         })

@@ -44,6 +44,14 @@ def test_on_overrun_is_called_while_the_work_hangs(memory, name, limit):
     assert told == (lease, limit)
 
 
+def test_on_overrun_is_called_when_the_work_stops_at_the_margin(memory, name):
+    calls = queue.Queue()
+    lock = memory.lock(name, max_hold=2, stop_margin=1, on_overrun=lambda _, limit: calls.put(limit))
+    with pytest.raises(lh.Lost), lock as lease:
+        lease.wait_lost(LIMIT)
+    assert calls.get(timeout=LIMIT) == "max_hold"
+
+
 def test_a_release_is_no_overrun_and_leaves_no_thread(memory, name):
     calls = []
     memory.lock(name, max_hold=60, on_overrun=lambda *args: calls.append(args)).acquire().release()
