@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use crate::error::StoreError;
 use crate::expiry::{Sightings, Timing};
 use crate::format::{self, Data, META, Meta, MetaAndPauses};
+use crate::known_pauses::Pauses;
 use crate::line::{Lines, PATIENCE, Turn};
 use crate::options::Options;
-use crate::pause::Pauses;
 use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
 use crate::store::{Foreign, Written};
 use crate::watch::Watch;
@@ -481,7 +481,7 @@ impl Call<'_> {
     /// Also notes the pauses.
     pub(crate) fn decode_meta(&self, raw: Option<Raw>) -> Result<Meta, BackendError> {
         let slot: Slot<MetaAndPauses> = self.decode(raw)?;
-        self.client.pauses.lock().note(&slot, self.client.options.tolerance());
+        self.client.pauses.lock().note(&slot.data.pauses, slot.timing, self.client.options.tolerance());
         Ok(slot.data.meta)
     }
 

@@ -20,6 +20,7 @@ mod expiry;
 mod fenced;
 mod format;
 mod handshake;
+mod known_pauses;
 mod lease;
 mod line;
 mod observe;

@@ -3,65 +3,21 @@
 //! The request is in `meta`, which every acquire reads and hardly anything writes, so a distant client can win that write.
 //! A pause ends by itself, refuses nobody, and plays no part in mutual exclusion. `DESIGN.md` has the protocol.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use leasehold_core::{AcquireRequest, BackendError, BootTime, LeaseName, RecordKind};
+use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind};
 
 use crate::call::{Call, Slot};
 use crate::format::{Data, Entry, META, MetaAndPauses, Pause, Queue};
+use crate::known_pauses::{Known, LENGTH_MAX, STORED_MAX};
 
-/// The longest pause, and the longest time that one acquire spends in pauses.
-const LENGTH_MAX: Duration = Duration::from_secs(2);
 /// A call's first pause lasts for so many of its tries: one until it is written, one for the write, and one to spare.
 const TRIES_PER_PAUSE: u32 = 3;
 /// A lease's TTL counts from before its acquire, which therefore pauses for at most this part of it.
 const TTL_PARTS: u32 = 8;
-/// Every acquire reads all of them.
-const STORED_MAX: usize = 32;
 const WRITES_MAX: u32 = 3;
 /// If so many pauses have not helped, the rivals may be of a release that knows none.
 const IGNORED_MAX: u32 = 2;
-/// For how long a reader that joins others relies on its client's last read of `meta`.
-const KNOWN_FOR: Duration = Duration::from_millis(100);
-
-/// The pauses that a client has seen.
-#[derive(Default)]
-pub(crate) struct Pauses {
-    by_id: BTreeMap<u32, Known>,
-    read_at: BootTime,
-}
-
-struct Known {
-    lock: u32,
-    /// Fixed by the first sighting, because the store's clock may be coarser than a pause.
-    until: BootTime,
-    /// It is for an acquire of this client, which may take several calls.
-    is_own: bool,
-}
-
-impl Pauses {
-    pub(crate) fn note(&mut self, meta: &Slot<MetaAndPauses>, tolerance: Duration) {
-        let (stored, read) = (&meta.data.pauses, meta.timing);
-        self.read_at = self.read_at.max(read.replied);
-        self.by_id.retain(|id, known| read.sent < known.until || stored.iter().any(|pause| pause.id == *id));
-        for pause in stored.iter().take(STORED_MAX) {
-            let age = Duration::from_micros(read.store_us.saturating_sub(pause.stamp_us));
-            let length = Duration::from_micros(pause.length_us).min(LENGTH_MAX);
-            let until = read.replied + length.saturating_sub(age.saturating_sub(tolerance));
-            self.by_id.entry(pause.id).or_insert(Known { lock: pause.lock, until, is_own: false });
-        }
-    }
-
-    pub(crate) fn is_outdated(&self, now: BootTime) -> bool {
-        now.since(self.read_at) > KNOWN_FOR
-    }
-
-    /// The pause of `lock` that ends last, if that is after `at`.
-    fn beyond(&mut self, lock: u32, at: BootTime) -> Option<&mut Known> {
-        self.by_id.values_mut().filter(|it| it.lock == lock && at < it.until).max_by_key(|it| it.until)
-    }
-}
 
 /// The FNV-1a hash of the user's name, which a lock's slots, permits, gates and fenced values share. It is stored.
 fn lock_of(name: &LeaseName) -> u32 {
@@ -131,7 +87,7 @@ impl Call<'_> {
         }
         for _ in 0..WRITES_MAX {
             let mut meta: Slot<MetaAndPauses> = self.read(META.to_owned()).await?;
-            client.pauses.lock().note(&meta, client.options.tolerance());
+            client.pauses.lock().note(&meta.data.pauses, meta.timing, client.options.tolerance());
             if is_covered() {
                 break;
             }
