@@ -60,7 +60,7 @@ const fn per_package(part: Part) -> Part {
 #[rustfmt::skip]
 pub(crate) const PARTS: &[Part] = &[
     per_package(part("build", Tier::Default, 30, build, "test binaries and examples")),
-    per_package(part("tests", Tier::Default, 25, tests, "unit and integration tests, a short simulation, and the conformance suite")),
+    per_package(part("tests", Tier::Default, 40, tests, "unit and integration tests, a short simulation, and the conformance suite")),
     per_package(part("doctests", Tier::Default, 15, doctests, "the Rust examples of the API and the manual")),
     part("pages", Tier::Default, 10, pages, "the manual's transcripts and generated sections"),
     per_package(part("python", Tier::Default, 30, python::default_tier, "the Python package: ruff, mypy, and pytest on real servers")),

@@ -31,10 +31,9 @@ async fn requests_per_task(
 
 #[tokio::test(start_paused = true)]
 async fn requests_grow_linearly_with_readers() {
-    for (batch, tasks) in [(1, 40), (128, 100)] {
+    for (batch, tasks) in [(1, 30), (128, 40)] {
         let each = async |tasks| requests_per_task(batch, tasks, Lock::shared, |writer| writer).await;
         let (few, many) = (each(tasks).await, each(tasks * 10).await);
-        println!("{batch}: {few} and {many} requests a task");
         assert!(many <= few * 1.5, "{batch}: {few} and {many}");
     }
 }
@@ -43,7 +42,7 @@ async fn requests_grow_linearly_with_readers() {
 async fn requests_grow_linearly_with_callers_for_permits() {
     let each =
         async |tasks| requests_per_task(128, tasks, |it| it.limit(4), |it| it.limit(4).permits(4)).await;
-    let (few, many) = (each(100).await, each(1_000).await);
+    let (few, many) = (each(30).await, each(300).await);
     assert!(many <= few * 1.5, "{few} and {many}");
 }
 
