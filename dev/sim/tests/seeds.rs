@@ -145,6 +145,18 @@ fn a_distant_reader_joins_although_a_near_one_keeps_starting_groups() {
     passes(Scenario::WaitingRecords, 179_870_797_807_130..179_870_797_807_131);
 }
 
+#[test]
+fn a_caller_with_another_limit_outwaits_a_sleeping_waiter_and_still_ends_in_time() {
+    for seed in [179_876_261_580_579, 179_877_521_606_300] {
+        passes(Scenario::Waiting, seed..seed + 1);
+    }
+}
+
+#[test]
+fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
+    passes(Scenario::Leases, 370..371);
+}
+
 /// Runs the first seeds that have this load.
 fn passes_under(load: Load, scenario: Scenario, seeds: usize) -> Counts {
     let mut counts = Counts::default();

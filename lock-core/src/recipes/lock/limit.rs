@@ -208,8 +208,9 @@ impl LimitRecord {
             let adopted = self.guarded(adopt).await;
             if caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. })) {
                 let now = self.client.now();
+                let turns = now.since(began) * GUARD_TURNS;
                 // A waiter that has only just joined sleeps before it even learns of this limit.
-                let patience = FIRST_WAIT + now.since(began) * GUARD_TURNS;
+                let patience = turns.max(FIRST_WAIT + turns / 2);
                 if self
                     .outwait_queue(caller, *patient_until.get_or_insert(give_up.min(now + patience)))
                     .await?
