@@ -112,7 +112,7 @@ impl Fleet {
                 (LeaseName::new("leasehold:clean-up")?, format!(r#"{{"clock_ms":[0,{unix_ms}]}}"#));
             let values = client.backend().facets().fenced.expect("fenced values");
             let stored = values.put(&name, client.profile().name, position.as_bytes(), Token::FIRST).await?;
-            assert!(stored.accepted().is_ok());
+            assert_eq!(stored, leasehold_core::Fenced::Accepted);
         }
         drop(client);
         sleep(HOUR * 2).await;
