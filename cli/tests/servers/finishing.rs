@@ -173,8 +173,12 @@ fn a_stop_as_the_store_returns_repeats_no_step_of_a_periodic_job() {
     let first = scene.start("first", &job("k"));
     scene.end_job_in_an_outage();
     scene.wait_until_said("first", "waiting for the record");
-    assert!(first.signal(Signal::TERM));
+    // The attempt that succeeds takes longer than the longest backoff before it.
+    scene.proxy.black_hole();
     scene.proxy.accept();
+    assert!(first.signal(Signal::TERM));
+    std::thread::sleep(Duration::from_millis(1_200));
+    scene.proxy.heal();
     scene.exits_with(0, "first", first);
     for (key, mails) in [("k", 1), ("next", 2)] {
         scene.exits_with(0, key, scene.start(key, &job(key)));

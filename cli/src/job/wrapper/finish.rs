@@ -16,8 +16,8 @@ use crate::context::step_spool::Spool;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Weight;
 
-/// Time for one more attempt of a failing record before it is given up.
-const LAST_RETRY: Duration = Duration::from_millis(700);
+/// A stop may come just before the store's return, as when both are part of one restart.
+const STOP_GRACE: Duration = Duration::from_millis(700);
 
 impl Wrapper<'_> {
     /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,
@@ -128,12 +128,9 @@ impl Wrapper<'_> {
             // Never before one TTL, because a repeated job costs more than a late exit.
             let timeout = tokio::time::sleep(self.target.op_timeout.max(self.args.ttl));
             tokio::select! {
-                () = self.told_to_stop() => {}
+                () = self.told_to_stop() => tokio::time::sleep(STOP_GRACE).await,
                 () = timeout, if self.target.is_timeout_given => {}
             }
-            // That error may be older than the store's return.
-            client.failing_record().await;
-            tokio::time::sleep(LAST_RETRY).await;
             client.failing_record().await
         };
         tokio::select! {
