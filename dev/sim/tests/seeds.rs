@@ -153,6 +153,11 @@ fn a_caller_with_another_limit_outwaits_a_sleeping_waiter_and_still_ends_in_time
 }
 
 #[test]
+fn an_abandoned_attempt_and_its_release_leave_no_empty_group_behind() {
+    passes(Scenario::Waiting, 179_877_521_703_910..179_877_521_703_911);
+}
+
+#[test]
 fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
     passes(Scenario::Leases, 370..371);
 }

@@ -27,8 +27,8 @@ pub(crate) struct Roster {
     pub(super) store: Arc<dyn LeaseBackend>,
     pub(super) context: BackendContext,
     pub(super) names: Names,
-    /// The owner ID for the lease `closing`. It changes once a release has ended that lease.
-    closer: Mutex<Option<OwnerId>>,
+    /// The owners that may hold the lease `closing`. An abandoned attempt and its release can each ask for it.
+    closers: Mutex<Vec<OwnerId>>,
 }
 
 /// The group that holds a name, and the registered slots.
@@ -41,7 +41,7 @@ struct Census {
 
 impl Roster {
     pub(crate) fn new(store: Arc<dyn LeaseBackend>, context: BackendContext, names: Names) -> Self {
-        Roster { store, context, names, closer: Mutex::default() }
+        Roster { store, context, names, closers: Mutex::default() }
     }
 
     pub(super) fn unavailable(&self, message: &str) -> BackendError {
@@ -156,26 +156,35 @@ impl Roster {
     }
 
     pub(crate) async fn start_closing(&self, group: Group) -> Result<bool, BackendError> {
-        let (owner, profile) = (*self.closer.locked().insert(OwnerId::random()), self.store.profile());
+        let (owner, profile) = (OwnerId::random(), self.store.profile());
+        self.closers.locked().push(owner);
         let ttl = CLOSING_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let mut request = AcquireRequest::new(self.closing(), owner, ttl, self.context.now());
         request.holder_info = HolderInfo::new(group.token.to_string(), [("", ""); 0]).unwrap_or_default();
         let is_granted = matches!(self.store.acquire(&request).await?, Attempt::Granted(_));
-        *self.closer.locked() = is_granted.then_some(owner);
+        let mut closers = self.closers.locked();
+        closers.retain(|it| *it != owner);
+        closers.extend(is_granted.then_some(owner));
         Ok(is_granted)
     }
 
     pub(crate) async fn stop_closing(&self) -> Result<(), BackendError> {
-        let Some(owner) = *self.closer.locked() else { return Ok(()) };
-        self.release(Claim::new(self.closing(), owner, None)).await?;
-        *self.closer.locked() = None;
+        let owners = self.closers.locked().clone();
+        for owner in owners {
+            self.release(Claim::new(self.closing(), owner, None)).await?;
+            self.closers.locked().retain(|it| *it != owner);
+        }
         Ok(())
     }
 
     /// Closes and releases the group unless a slot is taken. Returns whether nothing is left to do for this group.
     async fn close(&self, group: Group) -> Result<bool, BackendError> {
-        if !mutant!(GroupClosesWithoutRecheck) && !self.census(group.is_apart).await?.taken.is_empty() {
-            return Ok(false);
+        if !mutant!(GroupClosesWithoutRecheck) {
+            let census = self.census(group.is_apart).await?;
+            // While a distant client closes a group that has ended, nobody can close the next one.
+            if !census.taken.is_empty() || census.group != Some(group) {
+                return Ok(false);
+            }
         }
         if !self.mark_closed(group, group.token).await? {
             return Ok(true);
@@ -237,4 +246,24 @@ pub(crate) async fn forget_if_ended(
     let mark = high_water_mark(values, record).await?;
     let has_ended = !locks.inspect(&name).await?.is_taken() || mutant!(LiveGroupIsForgotten);
     Ok(has_ended && admin.forget_fenced(record, mark).await?)
+}
+
+#[cfg(all(test, not(shuttle)))]
+mod tests {
+    use super::*;
+    use crate::{MemoryBackend, Watchdog};
+
+    #[tokio::test]
+    async fn a_refused_closer_does_not_leave_the_lease_of_an_earlier_one_behind() {
+        let watchdog = Watchdog::start().expect("threads");
+        let names = Names::new(&"n".parse().expect("a name")).expect("it is short");
+        let roster = Roster::new(Arc::new(MemoryBackend::new(watchdog.context())), watchdog.context(), names);
+        let token = Token::new(1).expect("a token");
+        let group = Group { owner: OwnerId::random(), token, ttl: CLOSING_TTL, is_apart: false };
+        for is_granted in [true, false] {
+            assert_eq!(roster.start_closing(group).await.expect("an answer"), is_granted);
+        }
+        roster.stop_closing().await.expect("released");
+        assert!(!roster.store.inspect(&roster.closing()).await.expect("an answer").is_taken());
+    }
 }
