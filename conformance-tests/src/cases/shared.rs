@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use leasehold_core::{Declared, Error, ErrorKind, LeaseBackend, LeaseName, Wait};
+use leasehold_core::{Declared, Error, ErrorKind, LeaseBackend, LeaseName};
 
 use super::SOON;
 use super::convert::excuse_conversion;
-use super::join::{Position, join_lock};
+use super::join::{Position, join_lock, waiter};
 use super::lock::{joined, lock};
 use super::wait::still_waiting;
 use crate::case::check;
@@ -123,8 +123,8 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
     let name = bench.name();
     let reader = lock(&a, &name).shared();
     let first = reader.try_acquire().await?;
-    let (client, of, settings) = (b.client.clone(), name.clone(), b.settings().ttl(b.long_ttl()));
-    let writing = tokio::spawn(async move { client.acquire(&of, &settings, Wait::Forever).await });
+    // A refusal alone does not show that it has joined: on ZooKeeper, its first attempt stops readers while it lasts.
+    let writing = waiter(&bench, &b, &name, b.settings().ttl(b.long_ttl())).await?;
     let is_refused = async || match bench.flowing(reader.try_run(async |_| ())).await {
         Err(Error::Held { .. }) => Ok(Some(())),
         other => other.map(|()| None).map_err(Failed::from),
