@@ -17,7 +17,7 @@ const SETTINGS: &str = include_str!("sql/examine.sql");
 
 /// All diagnoses that this backend can report.
 pub const DIAGNOSES: &[&Diagnosis] =
-    &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY, &NO_QUEUE];
+    &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY, &NO_QUEUE, &NO_CLEAN_UP];
 
 const NO_FSYNC: Diagnosis = Diagnosis::new(
     "LH301",
@@ -58,6 +58,12 @@ const NO_QUEUE: Diagnosis = Diagnosis::new(
     "The tables have no queue. Leases work, but waiters are not served in order, and each release wakes all of them.",
     "Run `leasehold init` as the owner of the tables.",
 );
+const NO_CLEAN_UP: Diagnosis = Diagnosis::new(
+    "LH307",
+    Severity::Note,
+    "Leases work, but this role cannot remove the unused records of semaphores, shared locks and periodic jobs.",
+    "Grant it DELETE on the table fence.",
+);
 
 /// What the server tells.
 #[derive(Clone, Copy, Debug)]
@@ -94,6 +100,9 @@ impl Examine for PostgresBackend {
         }
         if !schema::has_queue(OP, store).await? {
             found.push(NO_QUEUE.found("the table leases or locks lacks the column queue"));
+        }
+        if !schema::may_delete_fences(OP, store).await? {
+            found.push(NO_CLEAN_UP.found("the role lacks DELETE on the table fence"));
         }
         let server = Duration::from_micros(u64::try_from(server_us).unwrap_or(0));
         found.extend(clock_offset(server, asked, answered));

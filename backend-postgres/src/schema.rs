@@ -119,6 +119,12 @@ pub(crate) async fn may_write_history(
     rows.first().map(|row| get(op, row, "writable")).transpose()
 }
 
+/// Whether this role may delete from the table `fence`, as the clean-up does.
+pub(crate) async fn may_delete_fences(op: &'static str, store: &Arc<Store>) -> Result<bool, BackendError> {
+    let rows = store.call(op, Does::Read, || store.statements.fence_deletable.query()).await?;
+    get(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "deletable")
+}
+
 /// Creates what leases need, and returns what is there then.
 async fn usable(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<Found, BackendError> {
     let op = call.op();

@@ -195,6 +195,7 @@ statements! {
     heartbeat = "sql/heartbeat.sql",
     highest = "sql/highest.sql",
     history_append = "sql/history_append.sql",
+    fence_deletable = "sql/fence_deletable.sql",
     history_found = "sql/history_found.sql",
     history_records = "sql/history_records.sql",
     join = "sql/join.sql",

@@ -366,6 +366,9 @@ mod postgres {
             server.sql(&format!("GRANT {right} ON leasehold.history TO app"));
         }
         // Nor the right that only the clean-up uses.
+        server.sql("REVOKE DELETE ON leasehold.fence FROM app");
+        doctor(&bench, &url, &[]).assert("no clean-up", "LH307", 0);
+        server.sql("GRANT DELETE ON leasehold.fence TO app");
         for line in printed
             .stdout
             .lines()

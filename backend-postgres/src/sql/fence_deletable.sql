@@ -1,0 +1,1 @@
+SELECT has_table_privilege('leasehold.fence', 'DELETE') AS deletable
