@@ -11,8 +11,7 @@ use leasehold_core::{
 use super::deadline;
 use super::mutex::{check_remaining, shown_holder};
 use crate::case::{check, in_time, take};
-use crate::failure::answered;
-use crate::failure::check_if_answered;
+use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
 use crate::{Bench, Failed, Op};
 
