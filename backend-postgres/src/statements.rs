@@ -2,7 +2,8 @@
 //! namespace names.
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::panic::UnwindSafe;
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use leasehold_core::{LeaseName, Token};
 use sqlx::AssertSqlSafe;
@@ -123,28 +124,34 @@ fn bare(sql: &str) -> String {
     lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
+/// A client uses few of the statements, and expanding them all would cost more than its connection.
+type LazyStatement = LazyLock<Statement, Box<dyn FnOnce() -> Statement + Send + UnwindSafe>>;
+
 macro_rules! statements {
     ($($name:ident = $file:literal,)+) => {
         /// All statements, in the schema of one namespace.
         #[derive(Debug)]
         pub(crate) struct Statements {
-            $(pub(crate) $name: Statement,)+
+            $(pub(crate) $name: LazyStatement,)+
         }
 
         impl Statements {
             fn new(namespace: &Namespace, mode: Mode, has_queue: bool) -> Self {
-                let text = |name, text: &str| {
+                let lazy = |name: &'static str, text: &'static str| {
                     #[cfg(leasehold_mutants)]
-                    let text = &crate::lease::planted::instead_of(name, text);
-                    let text = expand(name, text, has_queue);
-                    match mode {
-                        Mode::Advisory if SHARED.contains(&name) => text.replace("leasehold.leases", "leasehold.locks"),
-                        _ => text,
-                    }
+                    let planted = crate::lease::planted::instead_of(name, text);
+                    let namespace = namespace.clone();
+                    LazyStatement::new(Box::new(move || {
+                        #[cfg(leasehold_mutants)]
+                        let text = &planted;
+                        let mut text = expand(name, text, has_queue);
+                        if mode == Mode::Advisory && SHARED.contains(&name) {
+                            text = text.replace("leasehold.leases", "leasehold.locks");
+                        }
+                        Statement::new(&text, &namespace)
+                    }))
                 };
-                Statements {
-                    $($name: Statement::new(&text(stringify!($name), include_str!($file)), namespace),)+
-                }
+                Statements { $($name: lazy(stringify!($name), include_str!($file)),)+ }
             }
         }
     };
@@ -180,6 +187,7 @@ statements! {
     create_rows = "sql/create_rows.sql",
     extend = "sql/extend.sql",
     fence_advance = "sql/fence_advance.sql",
+    fence_deletable = "sql/fence_deletable.sql",
     fence_forget = "sql/fence_forget.sql",
     fence_get = "sql/fence_get.sql",
     fence_highest = "sql/fence_highest.sql",
@@ -195,7 +203,6 @@ statements! {
     heartbeat = "sql/heartbeat.sql",
     highest = "sql/highest.sql",
     history_append = "sql/history_append.sql",
-    fence_deletable = "sql/fence_deletable.sql",
     history_found = "sql/history_found.sql",
     history_records = "sql/history_records.sql",
     join = "sql/join.sql",
