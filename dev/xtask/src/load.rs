@@ -41,7 +41,7 @@ impl Load {
 }
 
 /// Finding a job's descendants reads all of `/proc`.
-const TREE_EVERY: Duration = Duration::from_secs(2);
+const TREE_EVERY: Duration = Duration::from_secs(5);
 /// The unit of the times in `/proc`, on x86-64 and Arm.
 const TICK: Duration = Duration::from_millis(10);
 

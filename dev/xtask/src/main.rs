@@ -27,6 +27,7 @@ mod journal;
 mod leftovers;
 mod load;
 mod needs;
+mod optimised;
 mod overhead;
 mod pages;
 mod parts;

@@ -1,5 +1,6 @@
 //! The parts of the test run. No part runs a failed test again.
 
+use std::process::Command;
 use std::time::{Instant, UNIX_EPOCH};
 
 use leasehold_testkit::Tier;
@@ -11,8 +12,8 @@ use crate::leftovers::Marked;
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::{MODEL, SHARED_FEATURES, Target, Targets};
 use crate::{
-    api, campaigns, client_cases, dist, docs, features, portable, promises, python, readme, releases,
-    versions,
+    api, campaigns, client_cases, dist, docs, features, optimised, portable, promises, python, readme,
+    releases, versions,
 };
 
 /// One part of the test run.
@@ -245,16 +246,17 @@ fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
 
 /// The default seeds of each scenario with debug assertions, and then optimised searches of waiters from a fresh seed.
 fn sim(turn: &Turn<'_>) -> Result<Done, String> {
-    let search = |profile: &str, args: &[&str]| {
-        let cargo = Cargo::new("run").args(["--profile", profile, "--quiet", "-p", "leasehold-sim", "--"]);
-        cargo.args(args.iter().copied()).run(turn.mark, turn.until)
-    };
-    search("sim", &[])?;
+    let checked = Cargo::new("run").args(["--profile", "sim", "--quiet", "-p", "leasehold-sim"]);
+    checked.run(turn.mark, turn.until)?;
+    optimised::build("seeds", turn.mark, turn.until)?;
     // Runs that start a second apart share no seed.
     let from = (UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() * 100_000).to_string();
     for (scenario, seeds) in [("waiting", "100000"), ("waiting-records", "25000")] {
-        search("bench", &["--scenario", scenario, "--from", &from, "--seeds", seeds, "--seconds", "170"])
-            .map_err(|error| format!("{scenario} from seed {from}: {error}"))?;
+        let mut job =
+            Job::new(format!("sim/{scenario}"), Command::new(target_dir().join("release/leasehold-sim")));
+        job.command.args(["--scenario", scenario, "--from", &from, "--seeds", seeds, "--seconds", "170"]);
+        job.must_pass_a_test = false;
+        turn.run(vec![job], 1).map_err(|error| format!("{scenario} from seed {from}: {error}"))?;
     }
     Ok(Done::Note(format!("long searches from seed {from}")))
 }
@@ -348,7 +350,8 @@ fn endurance(turn: &Turn<'_>) -> Result<Done, String> {
     const DEPLOYMENTS: [&str; 10] =
         ["k8s-queue", "k8s", "s3", "postgres-advisory", "zk", "etcd", "mysql", "postgres", "redis", "sqlite"];
     let mut found = Vec::new();
-    let suites = turn.targets.up_to(Tier::Full).only(is_suite).build(turn.mark, turn.until)?;
+    let mut suites = optimised::build("conformance", turn.mark, turn.until)?;
+    suites.retain(|suite| turn.targets.includes(suite));
     for suite in &suites {
         let names = jobs::deployments(suite)?;
         let places = names.iter().filter_map(|(name, _)| DEPLOYMENTS.iter().position(|known| known == name));

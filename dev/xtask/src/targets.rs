@@ -128,6 +128,12 @@ impl Targets {
         self.only(|target| target.tier().is_some_and(|own| own <= tier))
     }
 
+    /// Whether `program` is the test binary of one of them.
+    pub(crate) fn includes(&self, program: &Program) -> bool {
+        let is_it = |target: &Target| target.name == program.target && target.kind == program.kind;
+        self.0.iter().any(|target| is_it(target) && program.folder.ends_with(&target.folder))
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -177,10 +183,7 @@ impl Targets {
             programs.extend(adjust(group.cargo("test")).test_programs(mark, until)?);
         }
         // Cargo selects targets by name in all selected packages.
-        programs.retain(|program| {
-            let is_it = |target: &Target| target.name == program.target && target.kind == program.kind;
-            self.0.iter().any(|target| is_it(target) && program.folder.ends_with(&target.folder))
-        });
+        programs.retain(|program| self.includes(program));
         programs.sort_by_key(Program::name);
         Ok(programs)
     }
