@@ -1,7 +1,8 @@
 //! A reader's acquire: it starts a list of readers in the lease record, or joins one. `DESIGN.md` has the argument.
 //!
 //! As for a writer, the floor is read again after the write. But others can see the first reader's token before that, so the
-//! record is pending until another write vouches for the token.
+//! record is pending until another write vouches for the token. That token follows from an existing record and a fresh floor, so
+//! that a `gc` of other names casts no doubt on it.
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, ErrorKind, ReaderList, ReleaseRequest, TokenError,
@@ -35,7 +36,9 @@ impl Call<'_> {
                 Err(held) => return self.refusal(Attempt::Held(held), was_written),
             };
             let cached = *client.meta.lock();
-            let needs_fresh = cached.is_sealed() || (seen.slot.data.is_pending && seen.live().is_some());
+            let (exists, may_be_first) =
+                (seen.slot.version.is_some(), seen.readers.group.is_none() || seen.slot.data.is_pending);
+            let needs_fresh = cached.is_sealed() || (exists && may_be_first);
             let meta = match fresh {
                 Some(fresh) => fresh,
                 None if needs_fresh => self.read_meta().await?,
@@ -61,14 +64,17 @@ impl Call<'_> {
             let decided = seen.readers.acquire(found, request, seen.now, clock_us, meta.floor());
             let (attempt, write) = decided.map_err(|error| self.no_token(error))?;
             let Attempt::Granted(grant) = &attempt else { return self.refusal(attempt, was_written) };
+            if !exists {
+                self.vacate(&mut seen).await?;
+                continue;
+            }
             if !is_first && !is_repeated {
                 self.check_size(&seen)?;
             }
             self.announce_epoch(grant.token, meta.epoch).await?;
             seen.restart(owner);
             let lease = &mut seen.slot.data;
-            (lease.is_pending, lease.is_created) = (is_first, seen.slot.version.is_none());
-            lease.guessed_by = (is_first && fresh.is_none() && !needs_fresh).then_some(client.id);
+            (lease.is_pending, lease.is_created, lease.guessed_by) = (is_first, false, None);
             let (true, after) = self.apply_then(&mut seen, write, Some(META)).await? else { continue };
 
             was_written = true;

@@ -156,8 +156,9 @@ fn a_store_without_a_queue_keeps_the_groups_that_released_writers_can_stop() {
 }
 
 #[tokio::test]
-async fn a_lone_reader_takes_as_many_requests_as_a_writer() {
-    for store in [Memory::exact, Memory::coarse] {
+async fn a_lone_reader_takes_a_writers_requests_and_those_for_a_fresh_floor() {
+    // One write creates the record. A store without batches then reads the lease and the queue, and `meta` for each grant.
+    for (store, more) in [(Memory::exact as fn() -> Memory, 2), (Memory::coarse, 5)] {
         let mut counts = Vec::new();
         for mode in [Mode::Exclusive, Mode::Shared] {
             let world = World::of(store());
@@ -170,7 +171,7 @@ async fn a_lone_reader_takes_as_many_requests_as_a_writer() {
             world.release(&client, &grant).await;
             counts.push(world.store.contents.lock().requests);
         }
-        assert_eq!(counts[0], counts[1]);
+        assert_eq!(counts[0] + more, counts[1]);
     }
 }
 
@@ -179,6 +180,7 @@ async fn a_reader_that_overlaps_a_seal_withdraws() {
     for earlier in [0, 1] {
         let world = World::of(Memory::exact());
         let client = world.client().await;
+        world.release(&client, &world.read(&client, TTL).await).await;
         for _ in 0..earlier {
             world.read(&client, TTL).await;
         }
@@ -199,7 +201,7 @@ async fn nobody_adopts_the_token_of_a_create_that_arrived_after_a_collection() {
         if loses_reply {
             world.store.contents.lock().lose_reply.insert("lease/job".to_owned());
             first.acquire(&request).await.expect_err("no reply");
-            assert!(granted(second.acquire(&world.shared(TTL)).await).is_none());
+            assert!(world.read(&second, TTL).await.token.get() > COLLECTED);
         }
         let token = granted(first.acquire(&request).await).expect("its own").token;
         assert!(token.get() > COLLECTED);
@@ -228,21 +230,35 @@ async fn the_delayed_create_of_an_earlier_attempt_undoes_no_forced_release() {
 
         let answer = world.try_renew(&client, &grant).await;
         assert!(matches!(answer, RenewAnswer::Lost(_)), "{mode:?}: {answer:?}");
-        assert!(granted(operator.acquire(&world.shared(TTL)).await).is_none(), "its token was adopted");
+        // A reader's create has no grant.
+        let is_above =
+            granted(operator.acquire(&world.shared(TTL)).await).map(|next| next.token > grant.token);
+        assert_eq!(is_above, (mode == Mode::Shared).then_some(true), "its token was adopted");
     }
 }
 
 #[tokio::test]
-async fn a_collection_of_other_names_keeps_no_reader_from_a_checked_token() {
-    for is_renewed in [false, true] {
+async fn a_collection_of_other_names_keeps_no_reader_out() {
+    for store in [Memory::exact(), Memory::coarse()] {
+        let world = World::of(store);
+        let (client, other) = (world.client().await, world.client().await);
+        let first = world.read(&client, TTL).await;
+        collect(&mut world.store.contents.lock());
+        assert_eq!(world.read(&other, TTL).await.token, first.token);
+    }
+}
+
+#[tokio::test]
+async fn nobody_adopts_an_unchecked_token_of_a_released_client_after_a_collection() {
+    for (field, value) in [("is_created", json!(true)), ("guessed_by", json!(7))] {
         let world = World::of(Memory::exact());
         let (client, other) = (world.client().await, world.client().await);
         let first = world.read(&client, TTL).await;
-        if is_renewed {
-            world.try_renew(&client, &first).await;
-        }
+        world.edit("lease/job", |lease| lease[field] = value);
         collect(&mut world.store.contents.lock());
-        assert_eq!(world.read(if is_renewed { &other } else { &client }, TTL).await.token, first.token);
+        assert!(granted(other.acquire(&world.shared(TTL)).await).is_none(), "{field}");
+        world.try_renew(&client, &first).await;
+        assert_eq!(world.read(&other, TTL).await.token, first.token, "{field}");
     }
 }
 
