@@ -10,6 +10,8 @@ use std::pin::{Pin, pin};
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::task::coop::{has_budget_remaining, unconstrained};
+
 use crate::BootTime;
 
 /// A short limit would otherwise refuse bursts that a fast store absorbs.
@@ -101,7 +103,12 @@ impl RequestTimeout {
             let outer = REPORTED.replace(BootTime::ZERO);
             let polled = {
                 let _outer = Outer(ENCLOSING.replace(Some(*self)));
-                call.as_mut().poll(cx)
+                // Other futures of the task may have spent tokio's budget, which would hide the response until the timeout.
+                if has_budget_remaining() {
+                    call.as_mut().poll(cx)
+                } else {
+                    pin!(unconstrained(call.as_mut())).poll(cx)
+                }
             };
             self.start = self.start.max(REPORTED.get());
             restart_at(outer);
@@ -143,6 +150,17 @@ mod tests {
         };
         let timeout = RequestTimeout { start: BootTime::ZERO, limit: LIMIT, latest };
         timeout.run(sleep_until, timeout.run(sleep_until, call)).await.flatten().is_some()
+    }
+
+    #[tokio::test]
+    async fn a_response_is_seen_in_a_task_that_has_spent_its_budget() {
+        let (sender, response) = tokio::sync::oneshot::channel();
+        sender.send(()).expect("open");
+        while has_budget_remaining() {
+            tokio::task::coop::consume_budget().await;
+        }
+        let timeout = RequestTimeout::new(BootTime::ZERO, LIMIT);
+        assert_eq!(timeout.run(|_| std::future::ready(()), response).await, Some(Ok(())));
     }
 
     #[tokio::test(start_paused = true)]

@@ -61,7 +61,8 @@ impl LocalQueues {
         // Never closed.
         place.permit = match Arc::clone(&head).try_acquire_owned() {
             Ok(permit) => Some(permit),
-            Err(_) => head.acquire_owned().await.ok(),
+            // In a task that has spent tokio's budget, thousands of waiters would wake each other in every poll.
+            Err(_) => tokio::task::coop::unconstrained(head.acquire_owned()).await.ok(),
         };
         place
     }
