@@ -20,7 +20,7 @@ const AT_ONCE_MAX: u128 = 16;
 /// The round trips of a timeout that each of them is given: on a slow store, more would time out waiting for a connection.
 const ROUND_TRIPS_EACH: u128 = 16;
 /// A client that is killed while it removes a name's values blocks the name for this long.
-const FORGET_TTL: Duration = Duration::from_secs(10);
+pub(super) const FORGET_TTL: Duration = Duration::from_secs(10);
 
 /// What the records of one collection share.
 pub(super) struct Collection {

@@ -2,8 +2,7 @@
 //!
 //! A host skips or repeats a key by its own clock. A deletion affects every host, so another clock has to agree.
 
-use std::time::Duration;
-
+use super::collect::FORGET_TTL;
 use super::period_pages::Entry;
 use super::{Error, Lock, names_of};
 use crate::contract::sweep::StoreClock;
@@ -12,8 +11,6 @@ use crate::{LeaseName, OwnerId, Token, TokenSource};
 
 /// A host that is no further ahead of the store counts as right. Some stores report only whole seconds.
 const AHEAD_MAX_MS: u64 = 5_000;
-/// The lease that shows the store's clock is released at once.
-const PROBE_TTL: Duration = Duration::from_secs(30);
 
 /// How far this host's clock is believed where the store has none to compare it with.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,7 +62,7 @@ impl Lock {
     async fn time_checked_by_a_grant(&self) -> Result<u64, Error> {
         let client = &self.options.client;
         let name = names_of(&LeaseName::new(OwnerId::random().to_hex())?)?.internal(RecordKind::Clock);
-        let ttl = PROBE_TTL.max(client.profile().ttl_min).min(client.profile().ttl_max);
+        let ttl = FORGET_TTL.max(client.profile().ttl_min).min(client.profile().ttl_max);
         let lease = client.lock(&name).ttl(ttl).try_acquire().await?;
         let time = self.time_checked_by(lease.token());
         lease.release_unused().await;
