@@ -158,6 +158,22 @@ fn an_abandoned_attempt_and_its_release_leave_no_empty_group_behind() {
 }
 
 #[test]
+fn a_collector_keeps_no_reader_out_and_its_leases_soon_end_after_a_crash() {
+    passes(Scenario::WaitingRecords, 179_878_425_717_800..179_878_425_717_801);
+    passes(Scenario::Waiting, 179_878_425_731_084..179_878_425_731_085);
+}
+
+#[test]
+fn a_distant_reader_gets_in_between_the_brief_groups_of_a_released_client() {
+    passes(Scenario::WaitingRecords, 179_878_425_709_559..179_878_425_709_560);
+}
+
+#[test]
+fn a_distant_reader_is_not_overtaken_again_once_it_has_the_gate() {
+    passes(Scenario::WaitingRecords, 179_878_653_906_848..179_878_653_906_849);
+}
+
+#[test]
 fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
     passes(Scenario::Leases, 370..371);
 }

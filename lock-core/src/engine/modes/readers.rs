@@ -82,10 +82,17 @@ impl ReadLock {
             attempt => return Ok(attempt),
         };
         Ok(match Box::pin(self.in_group(request, Stance::Joining)).await? {
-            Attempt::Held(since) => {
-                let has_ended = Group::of(since.holder.as_ref()).is_none();
-                Attempt::Held(Contention { is_transient: since.is_transient || has_ended, ..seen })
+            // The group has ended. After a backoff, the next one would be there.
+            Attempt::Held(since) if Group::of(since.holder.as_ref()).is_none() => {
+                match store.acquire(&AcquireRequest { sent_at: self.client.now(), ..request.clone() }).await?
+                {
+                    Attempt::Held(seen) if is_joinable(&seen) => {
+                        Attempt::Held(Contention { is_transient: true, ..seen })
+                    }
+                    attempt => attempt,
+                }
             }
+            Attempt::Held(since) => Attempt::Held(Contention { is_transient: since.is_transient, ..seen }),
             granted => granted,
         })
     }
@@ -242,7 +249,12 @@ impl Waiter for GateWaiter {
                 return self.leave_queue().await;
             }
             let settings = self.gate_settings(seen);
-            return self.turn.come(|| settings).await;
+            self.turn.come(|| settings).await;
+            // Nearer readers would overtake it again, unless its entry sends them to the gate.
+            let was_overtaken = self.state.locked().readers.values().any(Reader::was_overtaken);
+            if !was_overtaken || !self.turn.is_first() {
+                return;
+            }
         }
         let Some(reader) = self.state.locked().readers.get(&self.request.owner).cloned() else {
             return self.leave_queue().await;

@@ -85,6 +85,7 @@ struct State {
     slot: Option<Slot>,
     /// It has taken a slot since its last refusal.
     had_slot: bool,
+    was_overtaken: bool,
     membership: Option<Membership>,
     /// A group that was found closed.
     closed: Option<Group>,
@@ -118,6 +119,7 @@ impl Reader {
             is_queued: false,
             slot: None,
             had_slot: false,
+            was_overtaken: false,
             membership: None,
             closed: None,
             has_met_writers: false,
@@ -155,6 +157,11 @@ impl Reader {
     /// Whether an attempt has seen a writer that may be waiting.
     pub(crate) fn has_met_writers(&self) -> bool {
         self.state.locked().has_met_writers
+    }
+
+    /// Whether an attempt was refused after it had taken a slot.
+    pub(crate) fn was_overtaken(&self) -> bool {
+        self.state.locked().was_overtaken
     }
 
     fn now(&self) -> BootTime {
@@ -211,8 +218,10 @@ impl Reader {
             return Ok(slot.index);
         }
         self.state.locked().had_slot = true;
-        for tries in 0..SLOT_TRIES {
-            let index = fastrand::u32(..1 << (tries * 2).min(SLOT_BITS_MAX));
+        // A distant reader would keep losing the first slot to those who start the groups.
+        let first = u32::from(matches!(self.stance, Stance::Joining));
+        for tries in first..SLOT_TRIES {
+            let index = fastrand::u32(first..1 << (tries * 2).min(SLOT_BITS_MAX));
             let (name, owner) = (self.roster.names.slot("reader", index), OwnerId::random());
             let store_ttl = request.store_ttl.min(ttl);
             let request = AcquireRequest { name, owner, store_ttl, sent_at: self.now(), ..request.clone() };
@@ -424,6 +433,7 @@ impl Reader {
         self.release_slot().await?;
         // A slot may have kept the last reader from ending the group.
         if std::mem::take(&mut self.state.locked().had_slot) {
+            self.state.locked().was_overtaken = true;
             self.roster.end_empty_group().await?;
         }
         Ok(Attempt::Held(seen))
