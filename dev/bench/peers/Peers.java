@@ -44,6 +44,7 @@ public class Peers {
     }
 
     private final Map<String, Locker> lockers = new HashMap<>();
+    private final Map<Integer, RedissonClient> redissons = new HashMap<>();
     private final ExecutorService threads = Executors.newCachedThreadPool();
 
     private static Locker of(Function<String, Lock> locks) {
@@ -59,10 +60,11 @@ public class Peers {
         };
     }
 
-    private static RedissonClient redisson(String address) {
+    /** Each has 25 connections, so all loads share them: the proxy of a distant server takes 1,024. */
+    private RedissonClient redisson(String address, int client) {
         Config config = new Config();
         config.useSingleServer().setAddress("redis://" + address);
-        return Redisson.create(config);
+        return redissons.computeIfAbsent(client, key -> Redisson.create(config));
     }
 
     private static Locker redissonReadWrite(RedissonClient client) {
@@ -143,10 +145,10 @@ public class Peers {
 
     private Locker locker(String library, String address, int client, int limit) {
         return lockers.computeIfAbsent(library + client, key -> switch (library) {
-            case "redisson" -> of(redisson(address)::getLock);
-            case "redisson-fair" -> of(redisson(address)::getFairLock);
-            case "redisson-rw" -> redissonReadWrite(redisson(address));
-            case "redisson-semaphore" -> redissonSemaphore(redisson(address), limit);
+            case "redisson" -> of(redisson(address, client)::getLock);
+            case "redisson-fair" -> of(redisson(address, client)::getFairLock);
+            case "redisson-rw" -> redissonReadWrite(redisson(address, client));
+            case "redisson-semaphore" -> redissonSemaphore(redisson(address, client), limit);
             case "curator" -> curatorMutex(curator(address));
             case "curator-rw" -> curatorReadWrite(curator(address));
             case "curator-semaphore" -> curatorSemaphore(curator(address), limit);
