@@ -19,6 +19,17 @@ impl Observe for ZkBackend {
         Ok(self.store.inspect_many(names).await?.into_iter().map(|(seen, _)| seen).collect())
     }
 
+    async fn are_taken(&self, names: &[LeaseName]) -> Result<Vec<bool>, BackendError> {
+        let Store { link, pool, keys, .. } = &*self.store;
+        link.refuse_closed(OP)?;
+        let call = link.begin(OP);
+        let session = pool.control(link, call).await?;
+        let dirs: Vec<Get> = names.iter().map(|name| Get::Children(keys.dir(name))).collect();
+        let dirs =
+            link.many(&session.client().or_error(OP)?, &dirs, Read::Synced, call).await.or_error(OP)?;
+        Ok(dirs.into_iter().map(|dir| !Line::new(dir.children).is_free()).collect())
+    }
+
     async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
         self.store.link.refuse_closed(OP)?;
         Ok(Box::new(ZkWatcher::new(&self.store, names)))

@@ -40,6 +40,11 @@ pub(crate) async fn many_names_are_shown_in_order(bench: Bench) -> Result<(), Fa
         names.len(),
         found.len()
     );
+    let taken = observe(&b)?.are_taken(&names).await?;
+    check!(
+        taken.iter().eq(expected.iter().map(|(.., is_taken)| is_taken)),
+        "expected the same names to count as taken, got {taken:?}"
+    );
     let none = observe(&b)?.inspect_many(&[]).await?;
     check!(none.is_empty(), "expected no result for no names, got {none:?}");
     Ok(())

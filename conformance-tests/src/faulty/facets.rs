@@ -181,6 +181,7 @@ counted! {
 counted! {
     observe: Observe,
     inspect_many(names: &[LeaseName]) -> Vec<Inspection>;
+    are_taken(names: &[LeaseName]) -> Vec<bool>;
     {
         async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
             let _call = InFlight::begin(&self.shared);

@@ -20,6 +20,18 @@ pub trait Observe: Debug + Send + Sync {
     /// Dropping the future has no side effects.
     async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError>;
 
+    /// Whether each of `names` is taken, for a store on which that takes fewer round trips than [`Observe::inspect_many`].
+    ///
+    /// # Errors
+    /// As [`Observe::inspect_many`].
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    #[doc(hidden)]
+    async fn are_taken(&self, names: &[LeaseName]) -> Result<Vec<bool>, BackendError> {
+        Ok(self.inspect_many(names).await?.iter().map(Inspection::is_taken).collect())
+    }
+
     /// Creates a watcher of `names`. It is in no queue, delays no acquire and does not count as a waiter.
     ///
     /// # Errors

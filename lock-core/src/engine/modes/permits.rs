@@ -69,6 +69,13 @@ fn waiters(queue: &Inspection) -> impl Iterator<Item = Mode> + Clone + use<> {
     first.into_iter().chain(std::iter::repeat_n(Mode::Exclusive, queue.waiting.unwrap_or(0) as usize))
 }
 
+/// Which of the `permits` are taken, and a refusal that names the next one to become free.
+fn summarize(permits: &[Inspection]) -> (Vec<bool>, Contention) {
+    let next = permits.iter().filter(|it| it.free_in.is_some()).min_by_key(|it| it.free_in);
+    let refusal = next.map(|next| Contention::new(next.holder().cloned(), next.free_in));
+    (permits.iter().map(Inspection::is_taken).collect(), refusal.unwrap_or_default())
+}
+
 pub(super) struct Native {
     client: LeaseClient,
     semaphore: Semaphore,
@@ -172,16 +179,16 @@ impl Emulated {
         Ok(seen)
     }
 
-    /// The permits as they were read beside the attempt that won the gate, if the limit was current then.
-    fn previewed(&self, request: &AcquireRequest, now: BootTime) -> Option<Vec<Inspection>> {
-        let Preview { asked_at, limit, permits } = self.state.locked().preview.take()?;
+    /// Which permits were taken beside the attempt that won the gate, if the limit was current then.
+    fn previewed(&self, request: &AcquireRequest, now: BootTime) -> Option<Vec<bool>> {
+        let Preview { asked_at, limit, taken } = self.state.locked().preview.take()?;
         let is_fresh = self.place.first_since()? <= asked_at && now < asked_at + REFRESH / 2;
         let is_current = limit.as_deref() == request.limit_record.as_deref();
-        if !is_fresh || !is_current || permits.len() != permits_of(request).span as usize {
+        if !is_fresh || !is_current || taken.len() != permits_of(request).span as usize {
             return None;
         }
         self.state.locked().read_at = Some(asked_at);
-        Some(permits)
+        Some(taken)
     }
 
     async fn attempt(&self, request: &AcquireRequest, is_first: bool) -> Result<Attempt, BackendError> {
@@ -243,25 +250,27 @@ impl Emulated {
         request: &AcquireRequest,
         before: &[Mode],
         mut likely: Option<u32>,
-        mut previewed: Option<Vec<Inspection>>,
+        mut previewed: Option<Vec<bool>>,
     ) -> Result<Attempt, BackendError> {
         let (permits, mut reserved, mut last) = (permits_of(request), Vec::new(), Contention::default());
         for round in 0..ROUNDS_MAX {
             let mut chosen = Vec::from_iter(likely.take());
             let is_guess = !chosen.is_empty();
             if !is_guess {
-                let seen = match previewed.take() {
-                    Some(seen) => seen,
-                    None => self.inspect_permits(permits.span).await?,
+                let (taken, refusal) = match previewed.take() {
+                    // The attempt that follows its subscription reads the holders.
+                    Some(taken) => {
+                        let holder =
+                            self.state.locked().refused.as_ref().and_then(|last| last.holder.clone());
+                        (taken, Contention::new(holder, None))
+                    }
+                    None => summarize(&self.inspect_permits(permits.span).await?),
                 };
-                let is_taken =
-                    |(index, permit): (u32, &Inspection)| permit.is_taken() || reserved.contains(&index);
-                let taken: Vec<bool> = (0..).zip(&seen).map(is_taken).collect();
+                let taken: Vec<bool> =
+                    (0..).zip(taken).map(|(index, is_taken)| is_taken || reserved.contains(&index)).collect();
                 let Some(lowest) = request.mode.admit(before.iter().copied(), &taken) else {
-                    let next = seen.iter().filter(|it| it.free_in.is_some()).min_by_key(|it| it.free_in);
                     self.state.locked().must_poll = !reserved.is_empty();
-                    let seen = next.map(|next| Contention::new(next.holder().cloned(), next.free_in));
-                    return Ok(Attempt::Held(seen.unwrap_or_default()));
+                    return Ok(Attempt::Held(refusal));
                 };
                 // Callers outside the queue would collide on the lowest ones.
                 let free = (0..permits.usable).zip(taken).filter(|(_, is_taken)| !is_taken).map(|(at, _)| at);

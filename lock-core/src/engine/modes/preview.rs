@@ -11,17 +11,25 @@ use crate::{BackendError, BootTime, Effect, Inspection, LeaseClient, Semaphore};
 pub(super) struct Preview {
     pub(super) asked_at: BootTime,
     pub(super) limit: Option<Vec<u8>>,
-    pub(super) permits: Vec<Inspection>,
+    pub(super) taken: Vec<bool>,
 }
 
 impl Preview {
     /// None after a failure, which the attempt's own reads will report.
     pub(super) async fn read(client: &LeaseClient, semaphore: &Semaphore, span: u32) -> Option<Self> {
         let (asked_at, permits) = (client.now(), semaphore.permits(span));
-        let reads = try_join(stored_limit(client, semaphore), inspect_many(&**client.backend(), &permits));
+        let store = &**client.backend();
+        let taken = async {
+            let observe = store.facets().observe;
+            match observe {
+                Some(observe) => observe.are_taken(&permits).await,
+                None => Ok(inspect_many(store, &permits).await?.iter().map(Inspection::is_taken).collect()),
+            }
+        };
+        let reads = try_join(stored_limit(client, semaphore), taken);
         // why: these are reads.
-        let (limit, permits) = client.bounded("inspect", Effect::None, reads).await.ok()?;
-        Some(Preview { asked_at, limit, permits })
+        let (limit, taken) = client.bounded("inspect", Effect::None, reads).await.ok()?;
+        Some(Preview { asked_at, limit, taken })
     }
 }
 
