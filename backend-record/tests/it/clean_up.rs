@@ -178,7 +178,7 @@ async fn a_timer_removes_old_records_and_rests_longer_while_it_finds_none() -> R
     let client = fleet.client().await?;
     let last = client.lock("order/0").run(async |lease| lease.token()).await?;
     sleep(SECOND * 590).await;
-    client.lock("recent").limit(2).run(async |_| ()).await?;
+    client.lock("recent").limit(1).run(async |_| ()).await?;
     sleep(SECOND * 120).await;
     assert_eq!(
         fleet.records("/"),

@@ -157,8 +157,8 @@ fn a_store_without_a_queue_keeps_the_groups_that_released_writers_can_stop() {
 
 #[tokio::test]
 async fn a_lone_reader_takes_a_writers_requests_and_those_for_a_fresh_floor() {
-    // One write creates the record. A store without batches then reads the lease and the queue, and `meta` for each grant.
-    for (store, more) in [(Memory::exact as fn() -> Memory, 2), (Memory::coarse, 5)] {
+    // Each key counts. One write creates the record, and three reads follow. Without batches, the next grant also reads `meta`.
+    for (store, more) in [(Memory::exact as fn() -> Memory, 4), (Memory::coarse, 5)] {
         let mut counts = Vec::new();
         for mode in [Mode::Exclusive, Mode::Shared] {
             let world = World::of(store());
