@@ -11,8 +11,7 @@ use leasehold_core::{
 use super::deadline;
 use super::mutex::{check_remaining, shown_holder};
 use crate::case::{check, in_time, take};
-use crate::failure::{answered, check_if_answered};
-use crate::history::Action;
+use crate::failure::answered;
 use crate::{Bench, Failed, Op};
 
 /// I10: an uncontended lease costs one acquire, one release, and one renewal per interval.
@@ -27,9 +26,8 @@ pub(crate) async fn lease_costs_few_store_calls(bench: Bench) -> Result<(), Fail
     check!(calls == [1, 1], "expected one acquire and one release, got {calls:?}");
     // Three a ttl, each up to a tenth early, and one more for each of the ends.
     let renewals = a.store.count(Op::Renew) as u32;
-    let message = format!("expected about three renewals per TTL, got {renewals} in {TTLS} TTLs");
-    // A renewal that times out is sent again.
-    check_if_answered(&bench, Action::Renew, renewals <= TTLS * 4 + 2, &message)
+    check!(renewals <= TTLS * 4 + 2, "expected about three renewals per TTL, got {renewals} in {TTLS} TTLs");
+    Ok(())
 }
 
 /// Renewals that are due together are sent in batches of at most the profile's `batch_max`.
