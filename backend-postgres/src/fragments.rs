@@ -41,7 +41,14 @@ const FRAGMENTS: &[(&str, &str)] = &[
     (
         "{admits_reader l}",
         "(l.format = 1 AND CASE WHEN l.expires_at <= clock_timestamp() THEN {writer_ahead l} IS NULL \
-         ELSE {is_group l} AND l.token > $4 AND ({writer_ahead l} IS NULL OR {is_reader l}) END)",
+         ELSE {can_be_joined l} AND l.token > $4 AND ({writer_ahead l} IS NULL OR {is_reader l}) END)",
+    ),
+    // A group whose readers have all expired may still be kept for one that was forced out.
+    (
+        "{can_be_joined l}",
+        "CASE WHEN NOT {is_group l} THEN false WHEN strpos(l.info, '\"kept\": [') = 0 THEN true \
+         ELSE EXISTS (SELECT FROM jsonb_each(l.info::jsonb -> 'readers') AS k \
+         WHERE k.key <> 'kept' AND (k.value ->> 0)::bigint > {now_us}) END",
     ),
     // The first live entry before the owner's that is not a reader's.
     (

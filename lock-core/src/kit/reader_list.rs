@@ -50,7 +50,7 @@ impl ReaderList {
     /// The mode in which the name is taken, unless it is free or `owner` is among its holders.
     pub fn held_against(&self, found: Option<&Record>, owner: OwnerId, now: BootTime) -> Option<Mode> {
         found.filter(|record| record.is_live(now) && !self.is_held_by(record, owner))?;
-        Some(if self.group.is_some() { Mode::Shared } else { Mode::Exclusive })
+        Some(if self.can_be_joined() { Mode::Shared } else { Mode::Exclusive })
     }
 
     /// Whether `owner` has `record`, alone or as a reader.
@@ -81,7 +81,7 @@ impl ReaderList {
             Some(record) if self.group.is_none() && !is_reader => {
                 return Record::acquire(Some(record), request, now, clock_us, floor);
             }
-            Some(record) if self.group.is_some() && is_reader && request.token_floor < Some(record.token) => {
+            Some(record) if self.can_be_joined() && is_reader && request.token_floor < Some(record.token) => {
                 if self.position(request.owner).is_none() {
                     Token::next(Some(record.token), clock_us, floor)?;
                 }
@@ -205,6 +205,11 @@ impl ReaderList {
             inspection.holders = self.views(now).collect();
         }
         inspection
+    }
+
+    /// With only kept places the name is kept, whether its last reader has left or expired.
+    fn can_be_joined(&self) -> bool {
+        self.group.is_some() && (self.readers.is_empty() || self.holders().next().is_some())
     }
 
     fn holders(&self) -> impl Iterator<Item = &Record> {

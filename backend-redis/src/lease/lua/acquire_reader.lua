@@ -20,10 +20,14 @@ local function join(refusal, is_behind)
   end
   local token = is_token(string.sub(record, 36, 55)) and string.sub(record, 36, 55) or floor
   local left, pages, was_left = relist(KEYS[5], record, owner, ends, text, time_ms)
-  if not left or (ARGV[5] or '') >= token or (is_behind and not was_left) then
+  local is_refused = not left or (ARGV[5] or '') >= token or (is_behind and not was_left)
+  -- A name that is only kept admits nobody, and is not shown as shared.
+  if is_refused or string.find(pages[6], '\n000 ', 1, true) then
 --include shown.lua
     refusal[2] = shown(KEYS[5], record)
-    return refusal
+    if is_refused or not is_shared(refusal[2]) then
+      return refusal
+    end
   end
   local namespace = not was_left and get(KEYS[3])
   if namespace and not is_token(namespace) then
