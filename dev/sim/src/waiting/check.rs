@@ -43,6 +43,8 @@ pub(super) struct Bounds {
     handover: u64,
     /// The same after the last fault.
     pub(super) recovery: u64,
+    /// Without faults: until a gate that was released has its next holder, who may have to poll.
+    gate_passes: u64,
     /// Until all tasks of a phase have finished, once faults have stopped.
     pub(super) phase: u64,
     /// Whether the store orders the waiters of different clients.
@@ -86,6 +88,7 @@ impl Bounds {
             arrival: if records.is_some() { handover } else { round_trip * 4 + YIELD_MAX },
             handover,
             recovery,
+            gate_passes: round_trip * 4 + records.map_or(0, |_| round_trip * 4 + poll * POLLS),
             phase,
             is_fifo: records.is_none_or(|it| it.has_queue),
             modes: workload.modes,
@@ -517,9 +520,8 @@ impl Liveness<'_> {
 
     /// Whether `caller` cannot see that `waiter` needs several permits, and so counts one.
     fn is_undercounted(&self, waiter: &Request, caller: &Request) -> bool {
-        let waits =
-            |it: &Request| !it.is_try() && caller.began < it.waited_until() + self.bounds.round_trip * 4;
-        if waiter.permits == 1 || !waits(waiter) {
+        let waits = |it: &Request, after: u64| !it.is_try() && caller.began < it.waited_until() + after;
+        if waiter.permits == 1 || !waits(waiter, self.bounds.round_trip * 4) {
             return false;
         }
         let limits = self.believed_limits(caller, waiter.began, caller.waited_until() + self.bounds.handover);
@@ -532,10 +534,8 @@ impl Liveness<'_> {
         let due = caller.served.saturating_add(self.bounds.handover + self.bounds.unannounced);
         let is_being_served = |it: &Request| it.waited_until() < due || limits.len() > 1;
         let placed = self.contends_from(waiter) + self.bounds.handover;
-        leaves(1)
-            && self
-                .rivals(waiter)
-                .any(|it| it.id != caller.id && it.began < placed && waits(it) && is_being_served(it))
+        let is_ahead = |it: &Request| it.began < placed && waits(it, self.bounds.gate_passes);
+        leaves(1) && self.rivals(waiter).any(|it| it.id != caller.id && is_ahead(it) && is_being_served(it))
     }
 
     /// Permits go to waiters in the order of their arrival.
