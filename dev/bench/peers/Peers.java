@@ -175,10 +175,11 @@ public class Peers {
         long lengthNanos = input.nextLong() * 1_000_000;
         int readPercent = input.nextInt();
         int limit = input.nextInt();
+        long leadInNanos = input.nextLong() * 1_000_000;
         int capacity = limit > 0 ? limit : tasks;
         AtomicIntegerArray taken = new AtomicIntegerArray(names);
         AtomicLong end = new AtomicLong();
-        CyclicBarrier start = new CyclicBarrier(tasks, () -> end.set(System.nanoTime() + lengthNanos));
+        CyclicBarrier start = new CyclicBarrier(tasks, () -> end.set(System.nanoTime() + leadInNanos + lengthNanos));
         List<Callable<Integer>> workers = new ArrayList<>();
         for (int task = 0; task < tasks; task++) {
             Locker locker = locker(library, address, task % clients, limit);
@@ -194,7 +195,8 @@ public class Peers {
                             System.err.println("conflicting holders");
                             System.exit(1);
                         }
-                        grants[0] += System.nanoTime() < end.get() ? 1 : 0;
+                        long left = end.get() - System.nanoTime();
+                        grants[0] += left > 0 && left <= lengthNanos ? 1 : 0;
                         hold(holdNanos);
                         taken.addAndGet(name, -weight);
                     });

@@ -41,8 +41,8 @@ func (p pool) session(address string, client, task int) *concurrency.Session {
 	return p.sessions[key]
 }
 
-// Counts the grants before `end`. Holds are timed by a timerfd, as in the Rust driver.
-func work(mutex *concurrency.Mutex, holders *atomic.Int32, hold time.Duration, end time.Time) (grants int) {
+// Counts the grants between `from` and `end`. Holds are timed by a timerfd, as in the Rust driver.
+func work(mutex *concurrency.Mutex, holders *atomic.Int32, hold time.Duration, from, end time.Time) (grants int) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_NONBLOCK)
 	check(err)
 	timer, expirations := os.NewFile(uintptr(fd), "hold"), make([]byte, 8)
@@ -52,7 +52,7 @@ func work(mutex *concurrency.Mutex, holders *atomic.Int32, hold time.Duration, e
 		if holders.Add(1) != 1 {
 			log.Fatal("two holders")
 		}
-		if time.Now().Before(end) {
+		if now := time.Now(); now.After(from) && now.Before(end) {
 			grants++
 		}
 		if hold > 0 {
@@ -70,19 +70,20 @@ func main() {
 	p := pool{map[int]*clientv3.Client{}, map[[2]int]*concurrency.Session{}}
 	for {
 		var library, address string
-		var clients, tasks, names, holdUs, lengthMs, readPercent, limit int
-		if _, err := fmt.Scan(&library, &address, &clients, &tasks, &names, &holdUs, &lengthMs, &readPercent, &limit); err != nil {
+		var clients, tasks, names, holdUs, lengthMs, readPercent, limit, leadInMs int
+		if _, err := fmt.Scan(&library, &address, &clients, &tasks, &names, &holdUs, &lengthMs, &readPercent, &limit, &leadInMs); err != nil {
 			return
 		}
 		mutexes, holders, grants := make([]*concurrency.Mutex, tasks), make([]atomic.Int32, names), make([]int, tasks)
 		for task := range mutexes {
 			mutexes[task] = concurrency.NewMutex(p.session(address, task%clients, task), fmt.Sprint("/peer/", task%names))
 		}
-		end := time.Now().Add(time.Duration(lengthMs) * time.Millisecond)
+		from := time.Now().Add(time.Duration(leadInMs) * time.Millisecond)
+		end := from.Add(time.Duration(lengthMs) * time.Millisecond)
 		var running sync.WaitGroup
 		for task, mutex := range mutexes {
 			running.Go(func() {
-				grants[task] = work(mutex, &holders[task%names], time.Duration(holdUs)*time.Microsecond, end)
+				grants[task] = work(mutex, &holders[task%names], time.Duration(holdUs)*time.Microsecond, from, end)
 			})
 		}
 		running.Wait()

@@ -8,8 +8,8 @@ use leasehold_testkit::proxy::{Direction, Framing, Proxy};
 
 use crate::stats::percentile;
 
-/// The proxy's timer adds about a millisecond.
-const DELAY: Duration = Duration::from_millis(4);
+/// The proxy's timer and threads add about two milliseconds.
+const DELAY: Duration = Duration::from_millis(3);
 const SAMPLES: usize = 50;
 
 pub(super) struct Distance(Proxy);

@@ -1,7 +1,7 @@
 //! The peers' drivers, built from `dev/bench/peers` with packages from the Go and Maven registries.
 //!
 //! A driver keeps its clients between rounds. For each round it reads the line
-//! `LIBRARY ADDRESS CLIENTS TASKS NAMES HOLD_US LENGTH_MS READ_PERCENT LIMIT`, and answers with the number of grants of each
+//! `LIBRARY ADDRESS CLIENTS TASKS NAMES HOLD_US LENGTH_MS READ_PERCENT LIMIT LEAD_IN_MS`, and answers with the grants of each
 //! task. Task `t` uses client `t % CLIENTS` and name `t % NAMES`. `LIMIT` is 0 except for a semaphore. On an error or an overlap
 //! the driver exits.
 
@@ -74,7 +74,7 @@ impl Driver {
         load: Load,
         length: Duration,
     ) -> Result<Vec<u64>, Failure> {
-        let (Load { clients, tasks, names, hold, access }, length_ms) = (load, length.as_millis());
+        let (Load { clients, tasks, names, hold, access, lead_in }, length_ms) = (load, length.as_millis());
         let (read_percent, limit) = match access {
             Access::Lease => (0, 0),
             Access::ReadWrite { read_percent } => (read_percent, 0),
@@ -82,8 +82,9 @@ impl Driver {
         };
         writeln!(
             self.input,
-            "{library} {server} {clients} {tasks} {names} {} {length_ms} {read_percent} {limit}",
-            hold.as_micros()
+            "{library} {server} {clients} {tasks} {names} {} {length_ms} {read_percent} {limit} {}",
+            hold.as_micros(),
+            lead_in.as_millis()
         )?;
         let mut line = String::new();
         self.output.read_line(&mut line)?;

@@ -1,5 +1,6 @@
 //! leasehold's side of a round: clients with default settings, each with its own watchdog and connections.
 
+use std::ops::Range;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -55,10 +56,10 @@ impl Fleet {
             };
             let names: Vec<_> =
                 names(&prefix, load.names)?.into_iter().map(|name| (name, Arc::default())).collect();
-            let end = Instant::now() + length;
+            let from = Instant::now() + load.lead_in;
             let start = |task: usize| {
                 let (client, (name, taken)) = (&self.clients[task % load.clients], &names[task % load.names]);
-                tokio::spawn(work(client.clone(), name.clone(), Arc::clone(taken), load, end))
+                tokio::spawn(work(client.clone(), name.clone(), Arc::clone(taken), load, from..from + length))
             };
             let waits = futures_util::future::try_join_all((0..load.tasks).map(start)).await?;
             let waits = waits.into_iter().collect::<Result<Vec<_>, Failure>>()?;
@@ -67,17 +68,17 @@ impl Fleet {
     }
 }
 
-/// Returns the wait for each grant before `end`. `taken` detects overlaps: a reader or a permit adds one, and a writer the whole capacity.
+/// Returns the wait for each grant within `counted`. `taken` detects overlaps: a reader or a permit adds one, and a writer the whole capacity.
 async fn work(
     client: LeaseClient,
     name: LeaseName,
     taken: Arc<AtomicUsize>,
     Load { tasks, hold, access, .. }: Load,
-    end: Instant,
+    counted: Range<Instant>,
 ) -> Result<Vec<f64>, Failure> {
     let (timer, settings, mut waits) = (hold_timer()?, Settings::new(), Vec::new());
     let capacity = if let Access::Permit { limit } = access { limit as usize } else { tasks };
-    while let Some(asked) = Some(Instant::now()).filter(|now| *now < end) {
+    while let Some(asked) = Some(Instant::now()).filter(|now| *now < counted.end) {
         let (lease, weight) = match access {
             Access::Lease => (client.acquire(&name, &settings, Wait::Forever).await?, capacity),
             Access::ReadWrite { read_percent } if fastrand::u32(..100) < read_percent => {
@@ -89,7 +90,8 @@ async fn work(
         if taken.fetch_add(weight, Ordering::SeqCst) + weight > capacity {
             return Err(format!("{name} has conflicting holders").into());
         }
-        waits.extend(Some(Instant::now()).filter(|now| *now < end).map(|now| (now - asked).as_secs_f64()));
+        let granted = Some(Instant::now()).filter(|now| counted.contains(now));
+        waits.extend(granted.map(|now| (now - asked).as_secs_f64()));
         if !hold.is_zero() {
             let once = Itimerspec { it_interval: Timespec::default(), it_value: hold.try_into()? };
             timerfd_settime(&timer, TimerfdTimerFlags::empty(), &once)?;

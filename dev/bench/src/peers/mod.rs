@@ -36,6 +36,17 @@ struct Load {
     names: usize,
     hold: Duration,
     access: Access,
+    /// For how long the tasks run before their grants count.
+    lead_in: Duration,
+}
+
+impl Load {
+    /// At a distance, a queue takes much of a round to form.
+    fn at_a_distance(self) -> Self {
+        let waiters = (self.tasks - self.names) as u64;
+        let millis = if waiters == 0 { 0 } else { 400 + 8 * waiters };
+        Load { lead_in: Duration::from_millis(millis), ..self }
+    }
 }
 
 /// What a task acquires.
@@ -47,7 +58,14 @@ enum Access {
 }
 
 const fn contended(clients: usize, tasks: usize) -> Load {
-    Load { clients, tasks, names: 1, hold: Duration::from_millis(1), access: Access::Lease }
+    Load {
+        clients,
+        tasks,
+        names: 1,
+        hold: Duration::from_millis(1),
+        access: Access::Lease,
+        lead_in: Duration::ZERO,
+    }
 }
 
 const fn sixteen_clients(access: Access) -> Load {
@@ -141,6 +159,7 @@ pub fn measure(
             None => peer(brief, warm_up)?,
         };
         fleet.round(load, ROUND)?;
+        let load = if is_distant { load.at_a_distance() } else { load };
         let round = |is_ours| if is_ours { fleet.round(load, ROUND) } else { peer(load, ROUND) };
         let least = least.filter(|_| !is_distant);
         compare(report, &format!("{store}, {title}"), ["leasehold", library], least, quick, round)?;
