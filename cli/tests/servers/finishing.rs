@@ -160,7 +160,7 @@ fn a_hangup_does_not_end_the_wait_for_a_record() {
     scene.wait_until_said("log", "waiting for the record");
     assert!(run.signal(Signal::HUP));
     // Longer than a stop would take.
-    std::thread::sleep(Duration::from_secs(3));
+    std::thread::sleep(Duration::from_secs(8));
     scene.proxy.accept();
     scene.exits_with(0, "log", run);
 }
@@ -173,10 +173,11 @@ fn a_stop_as_the_store_returns_repeats_no_step_of_a_periodic_job() {
     let first = scene.start("first", &job("k"));
     scene.end_job_in_an_outage();
     scene.wait_until_said("first", "waiting for the record");
-    // The attempt that succeeds takes longer than the longest backoff before it.
+    assert!(first.signal(Signal::TERM));
+    // Further attempts fail, and the one that succeeds is slow.
+    std::thread::sleep(Duration::from_secs(2));
     scene.proxy.black_hole();
     scene.proxy.accept();
-    assert!(first.signal(Signal::TERM));
     std::thread::sleep(Duration::from_millis(1_200));
     scene.proxy.heal();
     scene.exits_with(0, "first", first);

@@ -103,7 +103,6 @@ pub struct PendingWrites {
     /// Acquires in flight. Each may leave a clean-up behind.
     attempts: AtomicUsize,
     pub(crate) changed: Notify,
-    pub(crate) record_failed: Notify,
 }
 
 impl PendingWrites {
@@ -211,12 +210,8 @@ impl Ticket {
     }
 
     pub(crate) fn set_error(&self, error: Option<&BackendError>) {
-        let has_record_failed = error.is_some() && self.kind() == Some(WriteKind::Record);
         let error = error.map(BackendError::without_source);
         self.with(|entry| entry.error = error);
-        if has_record_failed {
-            self.list.record_failed.notify_waiters();
-        }
         self.list.changed.notify_waiters();
     }
 

@@ -16,8 +16,9 @@ use crate::context::step_spool::Spool;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Weight;
 
-/// A stop may come just before the store's return, as when both are part of one restart.
-const STOP_GRACE: Duration = Duration::from_millis(700);
+/// For how long a failing record is retried after a stop. Its error may be older than the store's return, so this outlasts an
+/// attempt from that time, a backoff and a reconnect. Docker kills after 10 s.
+const STOP_GRACE: Duration = Duration::from_secs(6);
 
 impl Wrapper<'_> {
     /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,

@@ -28,8 +28,6 @@ pub(crate) const RECORD_LIMIT: Duration = Duration::from_secs(300);
 pub(crate) const RELEASE_WAIT_MAX: Duration = Duration::from_secs(60);
 /// After this time a wait logs what it waits for.
 const REPORT_AFTER: Duration = Duration::from_secs(3);
-/// Outlasts the longest backoff of a reconnect, and then a handshake on a slow link.
-const LAST_ATTEMPT_MAX: Duration = Duration::from_secs(3);
 /// A client may have thousands of pending releases.
 const REPORTED_MAX: usize = 10;
 
@@ -72,17 +70,9 @@ impl LeaseClient {
         self.pending_writes()
     }
 
-    /// Completes when one more attempt of a failing record has failed or hangs, with its error. Public for the CLI.
+    /// Completes when a pending record is being retried, with its last error. Public for the CLI.
     #[doc(hidden)]
     pub async fn failing_record(&self) -> BackendError {
-        // That error may be older than the store's return.
-        self.record_error().await;
-        self.by(self.now() + LAST_ATTEMPT_MAX, self.0.pending.record_failed.notified()).await;
-        self.record_error().await
-    }
-
-    /// Completes when a pending record is being retried, with its last error.
-    async fn record_error(&self) -> BackendError {
         let error_of =
             |entry: &Entry| entry.error.as_ref().filter(|_| entry.kind == WriteKind::Record).cloned();
         loop {
