@@ -103,7 +103,7 @@ pub(crate) struct Lease {
     pub(crate) is_pending: bool,
     /// The client that made the token from its cached floor. Only it knows whether it has checked the token since.
     pub(crate) guessed_by: Option<u32>,
-    /// The pending readers' write created the record, so it may have followed a deletion. Only 0.1.4 sets it.
+    /// The pending readers' write created the record, so it may have followed a deletion.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_created: bool,
     /// Those who hold this grant together. Its stamp and TTL cover all of theirs.

@@ -29,7 +29,7 @@ impl Lease {
 impl Call<'_> {
     pub(crate) async fn share(&mut self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let (client, name, owner) = (self.client, &request.name, request.owner);
-        let mut was_written = false;
+        let (mut was_written, mut has_created) = (false, false);
         loop {
             let (State { lease: mut seen, queue }, fresh) = match self.arrive(request).await? {
                 Ok(found) => found,
@@ -38,7 +38,7 @@ impl Call<'_> {
             let cached = *client.meta.lock();
             let (exists, may_be_first) =
                 (seen.slot.version.is_some(), seen.readers.group.is_none() || seen.slot.data.is_pending);
-            let needs_fresh = cached.is_sealed() || (exists && may_be_first);
+            let needs_fresh = cached.is_sealed() || ((exists || has_created) && may_be_first);
             let meta = match fresh {
                 Some(fresh) => fresh,
                 None if needs_fresh => self.read_meta().await?,
@@ -64,8 +64,10 @@ impl Call<'_> {
             let decided = seen.readers.acquire(found, request, seen.now, clock_us, meta.floor());
             let (attempt, write) = decided.map_err(|error| self.no_token(error))?;
             let Attempt::Granted(grant) = &attempt else { return self.refusal(attempt, was_written) };
-            if !exists {
+            // Only once, because a nearer client's `gc` could delete each empty record.
+            if !exists && !has_created {
                 self.vacate(&mut seen).await?;
+                has_created = true;
                 continue;
             }
             if !is_first && !is_repeated {
@@ -74,7 +76,7 @@ impl Call<'_> {
             self.announce_epoch(grant.token, meta.epoch).await?;
             seen.restart(owner);
             let lease = &mut seen.slot.data;
-            (lease.is_pending, lease.is_created, lease.guessed_by) = (is_first, false, None);
+            (lease.is_pending, lease.is_created, lease.guessed_by) = (is_first, !exists, None);
             let (true, after) = self.apply_then(&mut seen, write, Some(META)).await? else { continue };
 
             was_written = true;

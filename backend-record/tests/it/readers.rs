@@ -249,6 +249,22 @@ async fn a_collection_of_other_names_keeps_no_reader_out() {
 }
 
 #[tokio::test]
+async fn a_first_reader_is_served_although_each_empty_record_is_deleted() {
+    fn delete(contents: &mut Contents) {
+        contents.records.remove("lease/job");
+        assert!(contents.requests < 50, "the reader keeps creating its record");
+        contents.before_lease_write = Some(delete);
+    }
+    for store in [Memory::exact(), Memory::coarse()] {
+        let world = World::of(store);
+        let client = world.client().await;
+        world.store.contents.lock().before_lease_write = Some(delete);
+        world.read(&client, TTL).await;
+        assert_eq!(holders(&client).await, 1);
+    }
+}
+
+#[tokio::test]
 async fn nobody_adopts_an_unchecked_token_of_a_released_client_after_a_collection() {
     for (field, value) in [("is_created", json!(true)), ("guessed_by", json!(7))] {
         let world = World::of(Memory::exact());
