@@ -43,7 +43,7 @@ pub(super) struct Bounds {
     handover: u64,
     /// The same after the last fault.
     pub(super) recovery: u64,
-    /// Without faults: until a gate that was released has its next holder, who may have to poll.
+    /// Without faults: until a released gate has its next holder. On a record store, that one's pause may date from further back.
     gate_passes: u64,
     /// Until all tasks of a phase have finished, once faults have stopped.
     pub(super) phase: u64,
