@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use leasehold_core::fork::Lazy;
 use leasehold_core::mutant::{Mutant, is_planted};
 
 use crate::lease::scripts::{
@@ -13,7 +14,7 @@ use crate::lease::scripts::{
 };
 
 /// One patch: of which defect, in which script, what text, and what stands there instead.
-type Patch = (Mutant, &'static LazyLock<Script>, &'static str, &'static str);
+type Patch = (Mutant, &'static Lazy<Script>, &'static str, &'static str);
 
 const PATCHES: &[Patch] = &[
     (

@@ -1,9 +1,9 @@
 //! The scripts: each operation is one of them, sent by its hash, and by its text when the server does not know it
 //! (a restart, SCRIPT FLUSH, a failover).
 
-use std::sync::{LazyLock, OnceLock};
 use std::time::Duration;
 
+use leasehold_core::fork::{Lazy, Static};
 use leasehold_core::{AcquireRequest, QueueEntry, ReaderList};
 
 /// The start of a record that nobody owns: format, kind, owner.
@@ -36,7 +36,7 @@ const KEYS_FROM_ARGV: &str =
 pub(crate) struct Script {
     pub(crate) text: String,
     pub(crate) hash: String,
-    importing: OnceLock<Box<Script>>,
+    importing: Static<Option<&'static Script>>,
 }
 
 impl Script {
@@ -49,19 +49,21 @@ impl Script {
         let ahead = AcquireRequest::TOKEN_TIME_AHEAD_US.to_string();
         let text = text.replace("${TOKEN_TIME_AHEAD_US}", &ahead);
         let hash = redis::Script::new(&text).get_hash().to_owned();
-        Script { text, hash, importing: OnceLock::new() }
+        Script { text, hash, importing: Static::new(None) }
     }
 
     /// The same for a node that imports the slot.
     pub(crate) fn for_importing(&self) -> &Script {
-        self.importing.get_or_init(|| Box::new(Script::new(format!("{KEYS_FROM_ARGV}{}", self.text))))
+        // Scripts are statics, so each leaks at most one.
+        let make = || &*Box::leak(Box::new(Script::new(format!("{KEYS_FROM_ARGV}{}", self.text))));
+        self.importing.locked().get_or_insert_with(make)
     }
 }
 
 macro_rules! scripts {
     ($($(#[$doc:meta])* $name:ident = $file:literal;)+) => {
-        $($(#[$doc])* pub(crate) static $name: LazyLock<Script> =
-            LazyLock::new(|| Script::new(include_str!(concat!("lua/", $file))));)+
+        $($(#[$doc])* pub(crate) static $name: Lazy<Script> =
+            Lazy::new(|| Script::new(include_str!(concat!("lua/", $file))));)+
 
         /// All of them, to load them at once.
         pub(crate) fn all() -> impl Iterator<Item = &'static Script> {

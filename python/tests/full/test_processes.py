@@ -37,6 +37,30 @@ def test_multiprocessing_children_use_the_parents_client(method, server_url, nam
 
 
 @pytest.mark.timeout(100)
+def test_forks_beside_the_first_requests_of_a_process(redis_url, name):
+    source = """
+        import sys, threading
+        import leasehold_lock as lh
+        from support import fork
+
+        url, name = sys.argv[1:]
+
+        def lock(number):
+            with lh.Client(url).lock(f"{name}/{number}"):
+                pass
+
+        first = threading.Thread(target=lock, args=["parent"])
+        first.start()
+        for join in [fork(lambda: lock(number)) for number in range(16)]:
+            join()
+        first.join()
+    """
+    # A process initialises its statics only once.
+    for _ in range(20):
+        run(source, redis_url, name)
+
+
+@pytest.mark.timeout(100)
 def test_a_thousand_forks_beside_acquiring_threads(redis_url, name):
     source = """
         import asyncio, sys, threading
