@@ -39,7 +39,7 @@ def test_multiprocessing_children_use_the_parents_client(method, server_url, nam
 @pytest.mark.timeout(100)
 def test_forks_beside_the_first_requests_of_a_process(redis_url, name):
     source = """
-        import sys, threading
+        import sys, threading, time
         import leasehold_lock as lh
         from support import fork
 
@@ -51,12 +51,17 @@ def test_forks_beside_the_first_requests_of_a_process(redis_url, name):
 
         first = threading.Thread(target=lock, args=["parent"])
         first.start()
-        for join in [fork(lambda: lock(number)) for number in range(16)]:
+        joins = []
+        while first.is_alive() and len(joins) < 50:
+            joins.append(fork(lambda: lock(len(joins))))
+            # The thread needs the GIL to get on.
+            time.sleep(0.001)
+        for join in joins:
             join()
         first.join()
     """
     # A process initialises its statics only once.
-    for _ in range(20):
+    for _ in range(40):
         run(source, redis_url, name)
 
 
