@@ -99,7 +99,7 @@ fn mistaken(error: BackendError) -> BackendError {
     let (kind, effect) = match planted() {
         Some(Mutant::UnknownTakenForFailure) => (error.kind(), Effect::None),
         Some(Mutant::OutageEndsTheWait) if error.op() == "acquire" => (ErrorKind::Corrupt, error.effect()),
-        Some(Mutant::ReleaseNotRetried) => (ErrorKind::PermissionDenied, error.effect()),
+        Some(Mutant::ReleaseNotRetried) => (ErrorKind::ConfigInvalid, error.effect()),
         _ => return error,
     };
     BackendError::new(kind, effect, error.backend(), error.op(), error.message())
