@@ -4,6 +4,8 @@
 //! same journal and the same care for a loss of power: what it costs to write down who has a name, and
 //! that nobody has it any more.
 
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::sync::Arc;
 
 use leasehold_core::{Clock, LeaseClient, LeaseName, SystemClock, Watchdog};
@@ -33,6 +35,8 @@ struct Sqlite {
     client: LeaseClient,
     backend: SqliteBackend,
     watchdog: Watchdog,
+    /// It stays open: closing any descriptor of a file drops all of this process's locks on it, including SQLite's.
+    log_index: File,
 }
 
 /// One connection for all tasks: SQLite has one writer.
@@ -50,7 +54,8 @@ impl Store for Sqlite {
         let config = SqliteConfig::new(scratch.join("leases.db"));
         let backend = SqliteBackend::connect(config, watchdog.context()).await?;
         let client = LeaseClient::new(backend.clone(), &watchdog);
-        Ok(Sqlite { scratch, client, backend, watchdog })
+        let log_index = File::open(scratch.join("leases.db-shm"))?;
+        Ok(Sqlite { scratch, client, backend, watchdog, log_index })
     }
 
     fn url(&self) -> String {
@@ -71,9 +76,9 @@ impl Store for Sqlite {
 
     fn writes(&self) -> Result<u64, Failure> {
         // The header of the log's index counts them (sqlite.org/walformat.html, `iChange`).
-        let index = std::fs::read(self.scratch.join("leases.db-shm"))?;
-        let count = index.get(8..12).ok_or("the log's index has no header")?;
-        Ok(u64::from(u32::from_ne_bytes(count.try_into()?)))
+        let mut count = [0; 4];
+        self.log_index.read_exact_at(&mut count, 8)?;
+        Ok(u64::from(u32::from_ne_bytes(count)))
     }
 }
 
