@@ -98,11 +98,11 @@ mod prove {
     /// Where the search for a rare defect starts. It wraps around, so an outdated seed only costs time.
     fn first_seed(scenario: Scenario, defect: Mutant) -> u64 {
         match (scenario, defect) {
-            (Scenario::Waiting, Mutant::ReaderJoinsClosedGroup) => 596,
-            (Scenario::Waiting, Mutant::GroupClosesWithoutRecheck) => 1_595,
-            (Scenario::Waiting, Mutant::LoweredLimitForgetsHolders) => 199,
-            (Scenario::Waiting, Mutant::OversizedWaiterBlocks) => 209,
-            (Scenario::Waiting, Mutant::LineIsSkipped) => 488,
+            (Scenario::Waiting, Mutant::ReaderJoinsClosedGroup) => 690,
+            (Scenario::Waiting, Mutant::GroupClosesWithoutRecheck) => 2_438,
+            (Scenario::Waiting, Mutant::LoweredLimitForgetsHolders) => 373,
+            (Scenario::Waiting, Mutant::OversizedWaiterBlocks) => 637,
+            (Scenario::Waiting, Mutant::LineIsSkipped) => 588,
             (Scenario::Waiting, Mutant::LeaderDoesNotReturn) => 932,
             _ => 0,
         }

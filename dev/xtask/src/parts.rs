@@ -241,7 +241,8 @@ fn mutants(turn: &Turn<'_>) -> Result<Done, String> {
     let with_mutants = |cargo: Cargo| cargo.env("RUSTC_WORKSPACE_WRAPPER", &wrapper);
     let programs = targets.build_with(with_mutants, turn.mark, turn.until)?;
     let jobs = programs.iter().map(|program| Job::new(program.name(), program.command()));
-    turn.run(jobs.collect(), 2).map(Done::Tests)
+    // A store's mutants use a third of a core.
+    turn.run(jobs.collect(), 4).map(Done::Tests)
 }
 
 /// The default seeds of each scenario with debug assertions, and then optimised searches of waiters from a fresh seed.
