@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use slab::Slab;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -79,6 +80,9 @@ impl fmt::Display for PendingWrite {
 /// The name that the user gave, and a serial number.
 type Key = (LeaseName, u64);
 
+/// An empty list keeps at most this many slots, so that a burst's memory is returned.
+const IDLE_SLOTS_MAX: usize = 256;
+
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) kind: WriteKind,
@@ -88,14 +92,21 @@ pub(crate) struct Entry {
     /// When an exit first gave it a last moment, which is granted only once.
     pub(crate) last_call: Option<BootTime>,
     pub(crate) error: Option<BackendError>,
-    /// Set while later calls on its name wait for it.
-    barrier: Option<CancellationToken>,
+    key: Key,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// Every release passes through here, so it is not sorted.
+    entries: Slab<Entry>,
+    /// The writes that later calls on their name wait for, with their slots.
+    barriers: BTreeMap<Key, (usize, CancellationToken)>,
 }
 
 /// The list. It is public only as the type of a hidden facet.
 #[derive(Debug, Default)]
 pub struct PendingWrites {
-    entries: Mutex<BTreeMap<Key, Entry>>,
+    table: Mutex<Table>,
     serial: AtomicU64,
     /// These two save each acquire and release a lock.
     listed: AtomicUsize,
@@ -114,10 +125,10 @@ impl PendingWrites {
         helps_until: BootTime,
     ) -> Ticket {
         let key = (name.given(), self.serial.fetch_add(1, Ordering::Relaxed));
-        let entry = Entry { kind, since, helps_until, last_call: None, error: None, barrier: None };
-        self.entries.locked().insert(key.clone(), entry);
+        let entry = Entry { kind, since, helps_until, last_call: None, error: None, key: key.clone() };
+        let slot = self.table.locked().entries.insert(entry);
         self.listed.fetch_add(1, Ordering::Relaxed);
-        Ticket { list: Arc::clone(self), key }
+        Ticket { list: Arc::clone(self), key, slot }
     }
 
     pub(crate) fn attempt(self: &Arc<Self>) -> InFlight {
@@ -135,20 +146,20 @@ impl PendingWrites {
 
     /// The writes, oldest first.
     pub(crate) fn snapshot(&self, now: BootTime) -> Vec<PendingWrite> {
-        let show = |((name, serial), entry): (&Key, &Entry)| {
-            let (name, error) = (name.clone(), entry.error.clone());
-            (*serial, PendingWrite { kind: entry.kind, name, waited: now.since(entry.since), error })
+        let show = |(_, entry): (usize, &Entry)| {
+            let ((name, serial), error) = (entry.key.clone(), entry.error.clone());
+            (serial, PendingWrite { kind: entry.kind, name, waited: now.since(entry.since), error })
         };
-        let by_serial: BTreeMap<u64, PendingWrite> = self.entries.locked().iter().map(show).collect();
+        let by_serial: BTreeMap<u64, PendingWrite> = self.table.locked().entries.iter().map(show).collect();
         by_serial.into_values().collect()
     }
 
     pub(crate) fn find_map<T>(&self, find: impl FnMut(&Entry) -> Option<T>) -> Option<T> {
-        self.entries.locked().values().find_map(find)
+        self.table.locked().entries.iter().map(|(_, entry)| entry).find_map(find)
     }
 
     pub(crate) fn last_call(&self, now: BootTime) {
-        self.entries.locked().values_mut().for_each(|entry| _ = entry.last_call.get_or_insert(now));
+        self.table.locked().entries.iter_mut().for_each(|(_, entry)| _ = entry.last_call.get_or_insert(now));
     }
 
     /// The background releases of `name` and its permits, which a try must not overtake.
@@ -160,14 +171,18 @@ impl PendingWrites {
         if self.barriers.load(Ordering::Acquire) == 0 {
             return None;
         }
-        let (name, entries) = (name.given(), self.entries.locked());
-        let ahead = entries.range((name.clone(), 0)..(name, before)).filter(|(_, entry)| wanted(entry.kind));
-        let found: Vec<_> = ahead.filter_map(|(_, entry)| entry.barrier.clone()).collect();
+        let (name, table) = (name.given(), self.table.locked());
+        let found: Vec<_> = table
+            .barriers
+            .range((name.clone(), 0)..(name, before))
+            .filter(|(_, (slot, _))| wanted(table.entries[*slot].kind))
+            .map(|(_, (_, barrier))| barrier.clone())
+            .collect();
         (!found.is_empty()).then_some(Barriers(found))
     }
 
-    fn open(&self, barrier: Option<CancellationToken>) {
-        if let Some(barrier) = barrier {
+    fn open(&self, barrier: Option<(usize, CancellationToken)>) {
+        if let Some((_, barrier)) = barrier {
             self.barriers.fetch_sub(1, Ordering::AcqRel);
             guarded(|| barrier.cancel());
         }
@@ -190,11 +205,12 @@ impl Barriers {
 pub struct Ticket {
     list: Arc<PendingWrites>,
     key: Key,
+    slot: usize,
 }
 
 impl Ticket {
     fn with<T>(&self, change: impl FnOnce(&mut Entry) -> T) -> Option<T> {
-        self.list.entries.locked().get_mut(&self.key).map(change)
+        self.list.table.locked().entries.get_mut(self.slot).map(change)
     }
 
     pub(crate) fn name(&self) -> &LeaseName {
@@ -228,15 +244,15 @@ impl Ticket {
 
     /// Makes later calls on the name wait for this write, because its own caller no longer does.
     pub(crate) fn close_barrier(&self) {
-        self.with(|entry| {
-            if entry.barrier.replace(CancellationToken::new()).is_none() {
-                self.list.barriers.fetch_add(1, Ordering::AcqRel);
-            }
+        self.list.table.locked().barriers.entry(self.key.clone()).or_insert_with(|| {
+            self.list.barriers.fetch_add(1, Ordering::AcqRel);
+            (self.slot, CancellationToken::new())
         });
     }
 
     pub(crate) fn open_barrier(&self) {
-        self.list.open(self.with(|entry| entry.barrier.take()).flatten());
+        let barrier = self.list.table.locked().barriers.remove(&self.key);
+        self.list.open(barrier);
     }
 
     /// The earlier records of the name that continue in the background.
@@ -247,9 +263,15 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        let entry = self.list.entries.locked().remove(&self.key);
+        let mut table = self.list.table.locked();
+        let barrier = table.barriers.remove(&self.key);
+        table.entries.remove(self.slot);
+        if table.entries.is_empty() && table.entries.capacity() > IDLE_SLOTS_MAX {
+            table.entries = Slab::new();
+        }
+        drop(table);
         self.list.listed.fetch_sub(1, Ordering::Relaxed);
-        self.list.open(entry.and_then(|entry| entry.barrier));
+        self.list.open(barrier);
         self.list.changed.notify_waiters();
     }
 }

@@ -30,6 +30,20 @@ struct LocalQueue {
     holder: Option<(crate::types::sync::Arc<LeaseCell>, HolderInfo)>,
 }
 
+impl LocalQueue {
+    /// Records the end of an attempt, and returns whom to notify once the table is unlocked.
+    fn note(&mut self, failure: Option<&BackendError>, now: BootTime) -> Option<Arc<Notify>> {
+        self.status = Status {
+            is_asking: false,
+            refusal: None,
+            answered_at: if failure.is_some() { self.status.answered_at } else { Some(now) },
+            failure: failure.map(|error| (error.for_unsent_call(), now)),
+            moved_at: Some(now),
+        };
+        self.on_result.take()
+    }
+}
+
 /// How the attempts at the head of a queue have fared.
 #[derive(Clone, Default)]
 pub(super) struct Status {
@@ -128,16 +142,7 @@ impl Place {
 
     /// That attempt has ended, with a `failure` or else with the store's answer.
     pub(super) fn report(&self, failure: Option<&BackendError>, now: BootTime) {
-        let on_result = lock(&self.queues.0).get_mut(&self.name).and_then(|queue| {
-            queue.status = Status {
-                is_asking: false,
-                refusal: None,
-                answered_at: if failure.is_some() { queue.status.answered_at } else { Some(now) },
-                failure: failure.map(|error| (error.for_unsent_call(), now)),
-                moved_at: Some(now),
-            };
-            queue.on_result.take()
-        });
+        let on_result = lock(&self.queues.0).get_mut(&self.name).and_then(|queue| queue.note(failure, now));
         if let Some(on_result) = on_result {
             on_result.notify_waiters();
         }
@@ -156,10 +161,15 @@ impl Place {
             return;
         }
         let holder = (crate::types::sync::Arc::clone(cell), info.clone());
-        let earlier = lock(&self.queues.0).get_mut(&self.name).map(|queue| queue.holder.replace(holder));
+        // Together, so that a task that waits for this result sees the holder.
+        let (earlier, on_result) = lock(&self.queues.0)
+            .get_mut(&self.name)
+            .map(|queue| (queue.holder.replace(holder), queue.note(None, now)))
+            .unwrap_or_default();
         drop(earlier);
-        // Only now, so that a task that waits for this result sees the holder.
-        self.report(None, now);
+        if let Some(on_result) = on_result {
+            on_result.notify_waiters();
+        }
         cell.keep_place(self);
     }
 }
