@@ -89,3 +89,19 @@ async fn other_terms_than_the_founders_are_refused() {
         assert!(error.to_string().contains("founded with 3 nodes and max_ttl=600000ms"), "{error}");
     }
 }
+
+#[tokio::test]
+async fn internal_leases_fit_a_short_max_ttl() -> Result<(), Box<dyn std::error::Error>> {
+    let client = leasehold::client("memory+quorum://short1,short2,short3?max_ttl=4s").await?;
+    let (name, ttl) = ("pool".parse()?, client.profile().ttl_max);
+    client.lock("pool").ttl(ttl).limit(2).acquire().await?.release().await?;
+    client.set_limit(&name, 3).await?;
+    assert_eq!(client.limit_of(&name).await?, Some((3, true)));
+    client.reset_limit(&name).await?;
+
+    let once = client.lock("report").ttl(ttl).once_for("march");
+    once.run(async |_| Ok::<_, leasehold::Error>(())).await?;
+    assert_eq!(client.lock("report").ttl(ttl).reset_periods(None).await?.len(), 1);
+    client.collect_garbage().await?;
+    Ok(())
+}

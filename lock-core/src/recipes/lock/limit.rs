@@ -256,7 +256,7 @@ impl LimitRecord {
     }
 
     fn guard_settings(&self) -> Settings {
-        readers::internal(&self.client, &Settings::new().ttl(Duration::MAX))
+        readers::internal(&self.client, &Settings::new().ttl(self.client.profile().ttl_max))
     }
 
     /// The end of a wait for the guard. It outlasts a dead client's guard, and a series of other changes.
