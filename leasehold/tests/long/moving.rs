@@ -1,7 +1,7 @@
 //! Goal: a working fleet moves from every store to every other one and back: no moment of two holders, no token that goes
 //! back, no fenced value that is lost, and no long standstill.
 //!
-//! Method: one real server of each kind; a fleet for each pair of stores, all side by side, each with a coordinator that
+//! Method: one real server of each kind; a fleet for each pair of stores, several at a time, each with a coordinator that
 //! dies again and again, workers that die with a lease, a store that is cut off for a while, and a client that knows of no
 //! migration. `cargo xtask campaigns migration` does the same with real processes, for longer.
 
@@ -27,6 +27,8 @@ use crate::support::servers;
 
 /// What all pairs may take together: a minute, and far more on a machine that has other things to do.
 const WHOLE_MAX: Duration = Duration::from_secs(240);
+/// More fleets starve each other on two cores, which would count as a standstill.
+const AT_ONCE: usize = 4;
 
 #[test]
 #[ignore = "keeps every processor busy for most of a minute: `cargo xtask test campaigns`"]
@@ -35,19 +37,16 @@ fn a_working_fleet_moves_between_every_two_stores_and_back() {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(4).enable_all().build();
     let runtime = runtime.expect("threads");
     let started = Instant::now();
-    let failed = std::thread::scope(|scope| {
-        let mut fleets = Vec::new();
-        for one in 0..6 {
-            for other in one + 1..6 {
-                // Each is the first one to be left in half of its pairs.
-                let (from, to) = if (one + other) % 2 == 0 { (one, other) } else { (other, one) };
-                let urls = servers.urls(&format!("from{from}to{to}"));
-                let (runtime, urls) = (&runtime, [from, to].map(|store| urls[store].clone()));
-                fleets.push(scope.spawn(move || runtime.block_on(fleet::there_and_back(urls))));
-            }
-        }
-        fleets.into_iter().filter_map(|fleet| fleet.join().err()).count()
+    let pairs = (0..6).flat_map(|one| (one + 1..6).map(move |other| (one, other)));
+    let fleets = pairs.map(|(one, other)| {
+        // Each is the first one to be left in half of its pairs.
+        let (from, to) = if (one + other) % 2 == 0 { (one, other) } else { (other, one) };
+        let urls = servers.urls(&format!("from{from}to{to}"));
+        let (handle, urls) = (runtime.handle().clone(), [from, to].map(|store| urls[store].clone()));
+        runtime.spawn_blocking(move || handle.block_on(fleet::there_and_back(urls)))
     });
+    let ended: Vec<_> = runtime.block_on(stream::iter(fleets).buffer_unordered(AT_ONCE).collect());
+    let failed = ended.iter().filter(|fleet| fleet.is_err()).count();
     println!("all pairs: {:?}", started.elapsed());
     assert_eq!(failed, 0, "fleets have failed, see above");
     assert!(started.elapsed() < WHOLE_MAX, "{:?}", started.elapsed());
