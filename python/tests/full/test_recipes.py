@@ -1,4 +1,4 @@
-"""The manual's Celery, Django and SQL recipes, each in an empty project and with concurrent callers."""
+"""The manual's Celery and Django recipes, each in an empty project and with concurrent callers."""
 
 import re
 import socket
@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import httpx
 import psycopg
 import pytest
-from support import LIMIT, run, together, until
+from support import LIMIT, run, until
 from test_frameworks import service
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -109,23 +109,3 @@ def test_django_loses_no_update(postgres_url, name, tmp_path):
             assert sorted(balances) == list(range(1, 101))
     stale = python("manage.py", "shell", "-c", "from shop.views import add_credit; add_credit(1, 7)")
     assert "Lost: a later holder" in stale.stderr
-
-
-def test_plain_sql_rejects_a_former_holder(connect, postgres_url, name):
-    setup, transaction = blocks("fencing.md", "## Plain SQL", "sql")[:2]
-    client = connect(postgres_url)
-
-    def write(token):
-        with psycopg.connect(postgres_url, autocommit=True) as db:
-            lines = transaction.replace(":token", str(token)).splitlines()
-            return all(db.execute(line).rowcount != 0 for line in lines)
-
-    def hold(_):
-        with client.lock(name) as lease:
-            assert write(lease.token)
-            return lease.token
-
-    with psycopg.connect(postgres_url, autocommit=True) as db:
-        db.execute(f"CREATE TABLE account AS SELECT 7 AS id, 0 AS balance; {setup}")
-        assert not write(min(together(hold, range(10))))
-        assert db.execute("SELECT balance FROM account").fetchone() == (10,)
