@@ -17,9 +17,9 @@ from test_frameworks import service
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 
 
-def blocks(page, heading, language="python"):
+def blocks(page, heading):
     text = (DOCS / page).read_text()
-    return re.findall(rf"^```{language}\n(.*?)^```", text[text.index(heading) :], re.MULTILINE | re.DOTALL)
+    return re.findall(r"^```python\n(.*?)^```", text[text.index(heading) :], re.MULTILINE | re.DOTALL)
 
 
 # It stands for the mail server, and returns only when 50 invoices are being sent at once.
