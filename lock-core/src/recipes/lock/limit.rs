@@ -11,7 +11,6 @@
 //! Earlier releases share the record, and drop the fields that they do not know when they write it. 4ac1830 knows `limit` and
 //! `is_changing`; 5e4a0d5 also `is_set` and `lowered_from`.
 
-
 use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 
