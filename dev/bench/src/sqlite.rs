@@ -35,6 +35,8 @@ struct Sqlite {
     client: LeaseClient,
     backend: SqliteBackend,
     watchdog: Watchdog,
+    /// The last connection to close deletes the log's index, and the client closes before the hand-overs.
+    _idle: SqliteConnection,
     /// It stays open: closing any descriptor of a file drops all of this process's locks on it, including SQLite's.
     log_index: File,
 }
@@ -54,8 +56,10 @@ impl Store for Sqlite {
         let config = SqliteConfig::new(scratch.join("leases.db"));
         let backend = SqliteBackend::connect(config, watchdog.context()).await?;
         let client = LeaseClient::new(backend.clone(), &watchdog);
+        let mut idle = SqliteConnectOptions::new().filename(scratch.join("leases.db")).connect().await?;
+        sqlx::query("PRAGMA schema_version").fetch_all(&mut idle).await?;
         let log_index = File::open(scratch.join("leases.db-shm"))?;
-        Ok(Sqlite { scratch, client, backend, watchdog, log_index })
+        Ok(Sqlite { scratch, client, backend, watchdog, _idle: idle, log_index })
     }
 
     fn url(&self) -> String {
