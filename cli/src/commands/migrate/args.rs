@@ -43,7 +43,7 @@ pub(crate) struct MigrateArgs {
     /// With `prepare`: accept a source that shows no sign of use, such as an idle etcd, ZooKeeper or quorum
     #[arg(long)]
     allow_unused_source: bool,
-    /// Accept the loss of these guarantees, comma-separated, as listed by `plan`
+    /// Accept the loss of these guarantees, comma-separated, as listed by `plan`; give it to `start`
     #[arg(long, value_name = "WORD", value_delimiter = ',', value_parser = property)]
     pub(super) accept: Vec<Property>,
     /// With `advance`: take all remaining steps, without a timeout
