@@ -144,7 +144,7 @@ fn check(commit: &str, url: &str) {
         read_steps_and_history(&old, &new);
     }
     // Side by side, because these mostly wait for renewals and polls.
-    let differences = std::thread::scope(|scope| {
+    std::thread::scope(|scope| {
         let named = || std::thread::Builder::new().name(format!("{commit} {}", old.store()));
         for (name, first, second) in [("old-new", &old, &new), ("new-old", &new, &old)] {
             named().spawn_scoped(scope, move || cooperate(first, second, name)).expect("a thread");
@@ -152,8 +152,9 @@ fn check(commit: &str, url: &str) {
         if old.is_at_least(WITH_NATIVE_MODES) && !matches!(old.store(), "advisory" | "redis+quorum" | "zk") {
             detached::check(&old, &new);
         }
-        jobs::differences(&old, &new)
     });
+    // Alone, because another client's clean-up would raise the token floors that these compare.
+    let differences = jobs::differences(&old, &new);
     contend(&old, &new);
     turns::check(&old, &new);
     if old.is_at_least(WITH_PRIMITIVES) && url.contains("quorum:") {

@@ -68,8 +68,6 @@ impl Run<'_> {
             "pid" if text == own("pid") => "<job>",
             "pid" if text == self.wrapper_pid.to_string() => "<wrapper>",
             "pid" if number.is_some() => "<other process>",
-            // Another client's clean-up can raise the floor of all names at any time.
-            "token_floor" if number > Some(token.parse().expect("a token")) => "<token>",
             "token" | "token_floor" if number.is_some() && text != token => "<other token>",
             "owner" | "fingerprint" if text.len() == owner.len() && text != owner => "<other owner>",
             "lease" | "name" if text.contains("#reader-") => {

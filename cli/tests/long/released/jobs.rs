@@ -32,6 +32,9 @@ const SUCCESS: [(&str, &str, &str); 4] = [
 /// Whether these occur depends on the machine's load.
 const UNDER_LOAD: [&str; 3] = ["slow_store", "at_risk", "held"];
 
+/// A clean-up raises the token floor of all names, at a random exit.
+const NO_CLEAN_UP: (&str, &str) = ("LEASEHOLD_NO_CLEAN_UP", "1");
+
 #[derive(Default)]
 struct Job<'a> {
     /// Also the end of its lease's name.
@@ -74,7 +77,11 @@ pub(super) fn differences(old: &Client<'_>, new: &Client<'_>) -> Vec<String> {
     for (_, job) in jobs.iter().filter(|(is_supported, _)| *is_supported) {
         let has_permit_names = old.version == WITH_PRIMITIVES && job.flags.contains(&"--limit");
         let new = &Client {
-            env: if has_permit_names { &[("LEASEHOLD_PERMIT_NAMES", "1")] } else { &[] },
+            env: if has_permit_names {
+                &[NO_CLEAN_UP, ("LEASEHOLD_PERMIT_NAMES", "1")]
+            } else {
+                &[NO_CLEAN_UP]
+            },
             ..new.clone()
         };
         let [released, mixed] = job.observe(old, [old, new]).expect("the release runs the job");
