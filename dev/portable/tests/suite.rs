@@ -5,6 +5,7 @@
 #[path = "../../../conformance-tests/tests/conformance/faults.rs"]
 mod faults;
 #[path = "../../../conformance-tests/tests/conformance/memory.rs"]
+#[expect(dead_code, reason = "only the default deployment runs here")]
 mod memory;
 #[path = "../../../backend-sqlite/tests/conformance/harness.rs"]
 mod sqlite;
