@@ -52,7 +52,14 @@ impl LeaseBackend for Defective {
     }
 
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        self.memory.renew(renewals).await
+        let answers = self.memory.renew(renewals).await;
+        let mut last = self.last.lock().expect("nobody panics under it");
+        for (renewal, answer) in renewals.iter().zip(&answers) {
+            if let Ok(RenewAnswer::Renewed { anchor, ttl, .. }) = answer {
+                last.insert(renewal.claim.name.clone(), (renewal.claim.owner, *anchor + *ttl));
+            }
+        }
+        answers
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
