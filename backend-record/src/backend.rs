@@ -143,6 +143,7 @@ impl LeaseBackend for RecordBackend {
         facets.examine = Some(client);
         facets.observe = Some(self);
         facets.convert = Some(self);
+        facets.pause = Some(client);
         if client.options.can_list {
             facets.admin = Some(client);
             facets.movable = Some(client);

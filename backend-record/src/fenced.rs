@@ -4,15 +4,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use leasehold_core::backend::ConditionalPut;
 use leasehold_core::{
-    BackendError, Fenced, FencedStore, FencedValue, LeaseName, RecordKind, Stale, Token, async_trait,
-    refuse_fenced,
+    BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait, refuse_fenced,
 };
 
 use crate::call::{Client, Slot};
 use crate::format::{Data, StoredToken, Value, Values};
-
-/// To find the current group and register for it takes about as long as this many reads.
-const READS_PER_REGISTRATION: u32 = 4;
 
 impl Client {
     /// Applies `change` unless `token` is stale. It returns whether it changed the values.
@@ -52,16 +48,7 @@ impl FencedStore for Client {
             data.values.insert(key.to_owned(), stored(value, token));
             true
         };
-        let began = self.context.now();
-        let fenced = self.fence("put", name, token, put).await?;
-        // A reader that registers for a group after its successor has begun is being overtaken, although no write conflicts.
-        if fenced != Fenced::Accepted
-            && matches!(RecordKind::of(name), Some(RecordKind::Readers | RecordKind::ReadersApart))
-        {
-            let takes = self.context.now().since(began) * READS_PER_REGISTRATION;
-            Box::pin(self.call("put", Some(name)).continuing().request_pause(name, takes)).await;
-        }
-        Ok(fenced)
+        self.fence("put", name, token, put).await
     }
 
     async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {

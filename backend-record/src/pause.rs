@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
-use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind};
+use leasehold_core::backend::PauseRivals;
+use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind, async_trait};
 
-use crate::call::{Call, Slot};
+use crate::call::{Call, Client, Slot};
 use crate::format::{Data, Entry, META, MetaAndPauses, Pause, Queue};
 use crate::known_pauses::{Known, LENGTH_MAX, STORED_MAX};
 
@@ -26,6 +27,13 @@ fn lock_of(name: &LeaseName) -> u32 {
     let given =
         ["#reader-", "#permit-"].iter().find_map(|slot| text.rsplit_once(slot)).map_or(text, |it| it.0);
     given.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
+}
+
+#[async_trait]
+impl PauseRivals for Client {
+    async fn pause_rivals(&self, name: &LeaseName, takes: Duration) {
+        self.call("acquire", Some(name)).continuing().request_pause(name, takes).await;
+    }
 }
 
 impl Call<'_> {

@@ -22,6 +22,8 @@ pub use crate::contract::backend::{
 pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
 pub use crate::contract::observe::{Observe, Watcher};
+#[doc(hidden)]
+pub use crate::contract::pause::PauseRivals;
 pub use crate::contract::profile::{
     Declared, Durability, Expiry, Order, Profile, TokenSource, TtlChange, WaitMode,
 };

@@ -174,6 +174,11 @@ fn a_distant_reader_is_not_overtaken_again_once_it_has_the_gate() {
 }
 
 #[test]
+fn a_distant_reader_that_misses_whole_groups_pauses_their_readers() {
+    passes(Scenario::WaitingRecords, 179_882_271_308_883..179_882_271_308_884);
+}
+
+#[test]
 fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
     passes(Scenario::Leases, 370..371);
 }

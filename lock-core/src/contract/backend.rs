@@ -231,6 +231,9 @@ pub struct Facets<'a> {
     /// The list of a backend that has pending writes of its own. Its clients put theirs on it too.
     #[doc(hidden)]
     pub pending: Option<&'a std::sync::Arc<crate::types::pending::PendingWrites>>,
+    /// The record layer's pauses.
+    #[doc(hidden)]
+    pub pause: Option<&'a dyn super::pause::PauseRivals>,
 }
 
 /// Administrative operations. None of them changes a grant without comparing it first.

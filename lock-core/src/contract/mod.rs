@@ -8,6 +8,7 @@ pub(crate) mod examine;
 pub(crate) mod member;
 pub(crate) mod movable;
 pub(crate) mod observe;
+pub(crate) mod pause;
 pub(crate) mod profile;
 pub(crate) mod request;
 pub(crate) mod sweep;

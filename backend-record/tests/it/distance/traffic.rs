@@ -55,6 +55,28 @@ async fn a_distant_reader_joins_the_groups_of_near_ones() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_distant_reader_gets_in_although_each_group_ends_before_it_can_join() {
+    let (mut far, is_over) = (Far::new(MS, 1), Cell::new(false));
+    let near = far.client().await.lock("doc").shared().ttl(SHORT_TTL * 2);
+    far.peer = DISTANT;
+    let distant = far.client().await.lock("doc").shared().ttl(SHORT_TTL * 2);
+    let traffic = async {
+        while !is_over.get() {
+            near.acquire().await.expect("a near grant").complete().await.expect("a near release");
+            sleep(MS * fastrand::u32(..10)).await;
+        }
+    };
+    tokio::join!(traffic, async {
+        for _ in 0..12 {
+            sleep(MS * 500).await;
+            let tried = timeout(DISTANT.detour * 64, distant.try_acquire()).await;
+            tried.expect("in time").expect("granted").complete().await.expect("released");
+        }
+        is_over.set(true);
+    });
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_distant_waiter_gets_into_a_queue_that_keeps_changing() {
     outlasts(&mut Far::new(MS, 16), Peer::default(), |lock| lock, TTL).await;
     outlasts(&mut Far::new(MS, 16), Peer::default(), |lock| lock.limit(2), TTL).await;

@@ -18,10 +18,12 @@
 //! * **A group that has a reader stays open.** A closed group cannot reopen, so the same handshake runs once before, on
 //!   a short lease: the leaving reader holds `closing` while it reads the slots, and no reader joins meanwhile.
 //! * **An empty group ends.** Whoever releases a slot or `closing` then checks the group that holds the name.
+//! * **A distant reader gets in.** Once it has missed a whole group, it asks a record store's other clients to pause.
 //! * **Writers get their turn.** No reader joins while a writer is in the name's queue, or holds the name's gate.
 //!
 //! If the last reader dies, the name expires one TTL after its last renewal.
 
+mod chase;
 mod group;
 mod reader;
 mod roster;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::future::join;
 
+use super::chase::Chase;
 use super::group::{Founding, Group, Membership, is_blocking};
 use super::roster::Roster;
 use super::waiter::ReaderWaiter;
@@ -86,6 +87,7 @@ struct State {
     /// It has taken a slot since its last refusal.
     had_slot: bool,
     was_overtaken: bool,
+    chase: Chase,
     membership: Option<Membership>,
     /// A group that was found closed.
     closed: Option<Group>,
@@ -120,6 +122,7 @@ impl Reader {
             slot: None,
             had_slot: false,
             was_overtaken: false,
+            chase: Chase::default(),
             membership: None,
             closed: None,
             has_met_writers: false,
@@ -187,6 +190,7 @@ impl Reader {
 
     async fn view(&self) -> Result<View, BackendError> {
         let Roster { store, names, .. } = &*self.roster;
+        let sent_at = self.now();
         let seen =
             inspect_many(&**store, &[names.name().clone(), names.gate(), self.roster.closing()]).await?;
         let Ok([name, gate, closing]) = <[Inspection; 3]>::try_from(seen) else {
@@ -208,6 +212,7 @@ impl Reader {
         };
         state.has_met_writers |= writers != Writers::None;
         let group = Group::of(name.holder());
+        state.chase.read(group, self.now().since(sent_at));
         let is_closing = group.is_some_and(|group| Roster::is_closing(&closing, group));
         Ok(View { name, group, writers, is_closing })
     }
@@ -259,7 +264,11 @@ impl Reader {
         let index = self.take_slot(request, group.ttl).await?;
         let is_registered = self.roster.register(group.token, group.is_apart, index).await?;
         let membership = is_registered.then_some(Membership { group, index, renewed });
-        self.state.locked().membership = membership.clone();
+        let mut state = self.state.locked();
+        if !is_registered {
+            state.chase.was_too_late();
+        }
+        state.membership = membership.clone();
         Ok(membership)
     }
 
@@ -310,12 +319,20 @@ impl Reader {
         // A group that stays closed has a reader that slipped past a client of an earlier release.
         let stays_closed = self.state.locked().closed.is_some();
         let (patience, rounds) = if stays_closed { (Duration::ZERO, 1) } else { (PATIENCE, PATIENT_ROUNDS) };
-        let patient_until = self.now() + patience.min(request.store_ttl / 4);
+        self.state.locked().chase = Chase::default();
+        let began = self.now();
+        let patient_until = began + patience.min(request.store_ttl / 4);
         let mut pauses = PAUSES;
         let mut last = Contention::default();
         for _ in 0..ROUNDS_MAX {
             let is_patient = pauses.pause() < PAUSES.after(rounds) || self.now() < patient_until;
-            match self.round(request, is_patient).await? {
+            let view = self.view().await?;
+            // Equal rivals rarely keep it out for that long.
+            let is_long = self.now().since(began) >= PATIENCE;
+            if is_long && view.writers != Writers::Waiting && self.pause_rivals().await {
+                continue;
+            }
+            match self.round(request, view, is_patient).await? {
                 Round::Again => {}
                 Round::Ended(Attempt::Held(seen)) if seen.is_transient => {
                     last = seen;
@@ -331,8 +348,21 @@ impl Reader {
         self.refused(Contention { is_transient: true, ..last }).await
     }
 
-    async fn round(&self, request: &AcquireRequest, is_patient: bool) -> Result<Round, BackendError> {
-        let View { name, group, writers, is_closing } = self.view().await?;
+    /// Requests a pause if this attempt needs one, and returns whether it did.
+    async fn pause_rivals(&self) -> bool {
+        let Some(takes) = self.state.locked().chase.next_pause() else { return false };
+        let Some(store) = self.roster.store.facets().pause else { return false };
+        store.pause_rivals(self.roster.names.name(), takes).await;
+        true
+    }
+
+    async fn round(
+        &self,
+        request: &AcquireRequest,
+        view: View,
+        is_patient: bool,
+    ) -> Result<Round, BackendError> {
+        let View { name, group, writers, is_closing } = view;
         let seen = Contention::new(name.holder().cloned(), name.free_in);
         let transient = |seen| Ok(Round::Ended(Attempt::Held(Contention { is_transient: true, ..seen })));
         let is_behind_writer = match writers {
@@ -381,7 +411,11 @@ impl Reader {
         // The slot comes first, so that no reader can close a group before the reader that started it is counted.
         let index = if found.is_taken() { None } else { Some(self.take_slot(request, Duration::MAX).await?) };
         let (asked, is_new) = self.group_request(request);
-        let grant = match self.roster.store.acquire(&asked).await? {
+        let attempt = self.roster.store.acquire(&asked).await?;
+        if let Attempt::Held(seen) = &attempt {
+            self.state.locked().chase.saw(Group::of(seen.holder.as_ref()));
+        }
+        let grant = match attempt {
             Attempt::Granted(grant) => grant,
             Attempt::Held(seen) if found.is_taken() || seen.is_sealed || self.state.locked().is_queued => {
                 let is_new_group =
