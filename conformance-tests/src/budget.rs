@@ -52,6 +52,13 @@ const HEAVY: &[(&str, Connections)] = &[
     ("movable/clients_move_into_the_store", [12, 16]),
 ];
 
+/// The heavy cases are also the longest, so the last one must start well before the end of the run.
+const LIGHT_PER_HEAVY: usize = 7;
+
+fn is_heavy(case: &Case) -> bool {
+    HEAVY.iter().any(|(name, _)| *name == case.name)
+}
+
 /// While one case waits for room no other is admitted, so that light ones do not starve a heavy one.
 #[derive(Debug)]
 pub(crate) struct Budget {
@@ -93,6 +100,19 @@ impl Budget {
         cases
     }
 
+    /// The order for a run that admits every case at once. Started together, the heavy cases would saturate a small machine
+    /// and starve each other, so light ones stand between them.
+    pub(crate) fn interleaved(&self, cases: impl IntoIterator<Item = &'static Case>) -> Vec<&'static Case> {
+        let (heavy, light): (Vec<&Case>, _) =
+            self.ordered(cases).into_iter().partition(|case| is_heavy(case));
+        let (mut light, mut cases) = (light.into_iter(), Vec::new());
+        for case in heavy {
+            cases.extend(light.by_ref().take(LIGHT_PER_HEAVY).chain([case]));
+        }
+        cases.extend(light);
+        cases
+    }
+
     /// Waits until the case fits.
     pub(crate) fn admit(&self, case: &Case) -> Admitted<'_> {
         let (needs, room) = (self.needs(case), ROOM[self.column.unwrap_or(0)]);
@@ -122,6 +142,13 @@ mod tests {
     #[test]
     fn the_rules_of_the_store_are_checked_first() {
         assert_eq!(Budget::new(Some(0)).ordered(CASES)[0].name, store_rules::NAME);
+    }
+
+    #[test]
+    fn without_admission_the_heavy_cases_start_apart() {
+        let cases = Budget::new(Some(0)).interleaved(CASES);
+        assert_eq!((cases.len(), cases[0].name), (CASES.len(), store_rules::NAME));
+        assert!(cases.windows(12).all(|next| next.iter().filter(|case| is_heavy(case)).count() <= 2));
     }
 
     #[test]

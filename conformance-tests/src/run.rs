@@ -242,7 +242,8 @@ fn table(mut arguments: Arguments, factory: Factory, junit: Option<&Path>) -> Ex
         let run = Arc::clone(&run);
         Trial::ignorable_test(format!("{name}/{}", case.name), move || Ok(run.outcome(case)?))
     };
-    let mut trials: Vec<Trial> = run.budget.ordered(cases).into_iter().map(trial).collect();
+    let cases = if run.is_unlimited() { run.budget.interleaved(cases) } else { run.budget.ordered(cases) };
+    let mut trials: Vec<Trial> = cases.into_iter().map(trial).collect();
     let deployment = deployment(&*run.presence.harness).filter(|_| is_chosen(&arguments, name, NOTHING_LOST));
     let nothing_lost = deployment
         .map(|deployment| deployment.check(&run.presence).map_or_else(Outcome::Failed, |()| Outcome::Passed));
@@ -328,6 +329,12 @@ struct Run {
 }
 
 impl Run {
+    /// A built-in deployment asks for more cases only if its server has no connection limit.
+    fn is_unlimited(&self) -> bool {
+        let harness = &*self.presence.harness;
+        harness.cases_at_once() > BUDGETED_CASES_MAX && deployment(harness).is_some()
+    }
+
     fn new(factory: Factory, presence: Presence, limits: Limits) -> Self {
         let (prefix, hung, retries) = (fresh_prefix(), AtomicU32::new(0), Retries::default());
         let budget = Budget::of(&presence);
@@ -365,10 +372,7 @@ impl Run {
             );
             return Row::failed(case, why, FailureKind::Timing);
         }
-        // A built-in deployment asks for more cases only if its server has no connection limit.
-        let harness = &*self.presence.harness;
-        let is_unlimited = harness.cases_at_once() > BUDGETED_CASES_MAX && deployment(harness).is_some();
-        let _admitted = (!is_unlimited).then(|| self.budget.admit(case));
+        let _admitted = (!self.is_unlimited()).then(|| self.budget.admit(case));
         // A stall does not move virtual time, so it excuses nothing there.
         let retries = (!self.presence.harness.on_context_clock()).then_some(&self.retries);
         let (row, hung) = run_retrying(case, &self.factory, self.limits, &self.prefix, retries, |_| {});

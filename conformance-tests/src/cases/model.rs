@@ -37,7 +37,11 @@ pub(crate) async fn random_calls_agree_with_the_model(bench: Bench) -> Result<()
     let mut agreed = Agreed::default();
     // On a slow store it takes more than one go until everything has happened that could go wrong.
     for go in 0..GOES_MAX {
-        agreed.add(agree(&bench, &nodes, seed.wrapping_add(go), limits).await?);
+        agreed.add(agree(&bench, &nodes, seed.wrapping_add(go), limits, Choice::Any).await?);
+        if is_fenced && agreed.stale == 0 {
+            let one = Limits { sequences: 1, ..limits };
+            agreed.add(agree(&bench, &nodes, seed.wrapping_add(go), one, Choice::ShortStaleWrites).await?);
+        }
         let met = agreed.grants.min(agreed.refusals).min(agreed.late) > 0;
         if (met && agreed.calls >= 40 && (agreed.stale > 0 || !is_fenced)) || Instant::now() > last_go {
             break;

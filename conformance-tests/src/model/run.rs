@@ -25,13 +25,26 @@ const CANDIDATES: usize = 30;
 /// The search ends early at a takeover within this many calls. Generating candidates is slow on a busy machine.
 const SHORT_ENOUGH: usize = 8;
 
-/// Which sequences run in real time.
+/// Which sequences run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
     Any,
     /// Short ones that end in a grant after an expiry. On a slow store long ones fall behind, and the few that remain
     /// may have no expiry.
     ShortTakeovers,
+    /// Short ones that end in a stale write. A slow store manages too few calls to meet one by chance.
+    ShortStaleWrites,
+}
+
+impl Choice {
+    /// How many calls of a sequence it takes; `usize::MAX` for all.
+    fn length(self, sequence: Sequence) -> usize {
+        match self {
+            Choice::Any => usize::MAX,
+            Choice::ShortTakeovers => calls_to_takeover(sequence),
+            Choice::ShortStaleWrites => calls_to_stale_write(sequence),
+        }
+    }
 }
 
 /// How much is run.
@@ -136,22 +149,22 @@ impl Run {
         choice: Choice,
     ) -> Result<(impl ValueTree<Value = Sequence> + use<>, Sequence), Failed> {
         let mut tree = self.sequence(calls)?;
-        if choice == Choice::ShortTakeovers {
-            let mut shortest = calls_to_takeover(tree.current());
+        if choice != Choice::Any {
+            let mut shortest = choice.length(tree.current());
             for _ in 1..CANDIDATES {
                 if shortest <= SHORT_ENOUGH {
                     break;
                 }
                 let other = self.sequence(calls)?;
-                let length = calls_to_takeover(other.current());
+                let length = choice.length(other.current());
                 if length < shortest {
                     (tree, shortest) = (other, length);
                 }
             }
         }
         let mut current = tree.current();
-        if choice == Choice::ShortTakeovers {
-            current.1.truncate(calls_to_takeover(tree.current()));
+        if choice != Choice::Any {
+            current.1.truncate(choice.length(tree.current()));
         }
         Ok((tree, current))
     }
@@ -186,6 +199,21 @@ fn calls_to_takeover((mut model, calls, _): Sequence) -> usize {
     usize::MAX
 }
 
+/// How many calls it takes until a write is stale; `usize::MAX` if none is.
+fn calls_to_stale_write((mut model, calls, _): Sequence) -> usize {
+    for (at, call) in calls.iter().enumerate() {
+        if let Call::Advance { name, token, .. }
+        | Call::Put { name, token, .. }
+        | Call::Purge { name, token, .. } = *call
+            && model.marks[name] > Some(token)
+        {
+            return at + 1;
+        }
+        model = model.after(call);
+    }
+    usize::MAX
+}
+
 /// Runs random sequences, made from `seed`, until the limits are reached. Where time is real nothing runs out in them.
 ///
 /// # Errors
@@ -195,13 +223,13 @@ pub(crate) async fn agree(
     nodes: &[Node],
     seed: u64,
     limits: Limits,
+    choice: Choice,
 ) -> Result<Agreed, Failed> {
     let mut all = Run::new(bench, nodes, seed);
     let mut agreed = Agreed::default();
     let started = Instant::now();
     while agreed.sequences < limits.sequences && started.elapsed() < limits.time {
-        let tree = all.sequence(limits.calls)?;
-        let current = tree.current();
+        let (tree, current) = all.chosen(limits.calls, choice)?;
         let calls = current.1.clone();
         match run(bench, &all.nodes, current).await {
             Ok(part) => agreed.add(part),

@@ -116,11 +116,13 @@ impl Turn<'_> {
 
     /// Runs most jobs concurrently. The suite needs both cores to keep leases of one second on ZooKeeper and on
     /// PostgreSQL, which forks for each reconnect, and when it runs with as many threads as its connection budget allows.
+    /// On etcd, its unoptimised gRPC client takes more than a core.
     /// Hundreds of waiters would starve the tests beside them, and so would a Kubernetes API server or MinIO.
     fn run_mixed(&self, jobs: Vec<Job>) -> Result<Done, String> {
         // Most tests sleep for most of their time, and a job waits while the processors are busy.
         let at_once = std::thread::available_parallelism().map_or(2, usize::from) + 4;
         let suites = [
+            "backend-etcd/conformance",
             "backend-zk/conformance",
             "backend-postgres/conformance",
             "backend-kubernetes/conformance",
@@ -139,12 +141,16 @@ impl Turn<'_> {
     }
 }
 
-/// The sum, or all failures.
 pub(crate) fn both(first: Result<Counts, String>, second: Result<Counts, String>) -> Result<Done, String> {
+    sum(first, second).map(Done::Tests)
+}
+
+/// The sum, or all failures.
+pub(crate) fn sum(first: Result<Counts, String>, second: Result<Counts, String>) -> Result<Counts, String> {
     match (first, second) {
         (Ok(mut counts), Ok(more)) => {
             counts.add(more);
-            Ok(Done::Tests(counts))
+            Ok(counts)
         }
         (first, second) => {
             Err([first.err(), second.err()].into_iter().flatten().collect::<Vec<_>>().join("\n  "))

@@ -17,7 +17,7 @@ use leasehold_testkit::{Scratch, Tier};
 
 use crate::cargo::{Cargo, Counts, root, target_dir};
 use crate::leftovers::Marked;
-use crate::parts::{Done, Turn, both};
+use crate::parts::{Done, Turn, both, sum};
 use crate::releases::{failed_at, read, write};
 use crate::side_by_side::{self, Job, Shown};
 use crate::targets::SHARED_FEATURES;
@@ -47,9 +47,8 @@ pub(crate) fn default_tier(turn: &Turn<'_>) -> Result<Done, String> {
         lint("ruff-format", "ruff", &["format", "--check"]),
         lint("mypy", "mypy", &[]),
     ]);
-    let tests = ["python/tests", "--ignore=python/tests/full", "--ignore=python/tests/stores"];
     let pytest = Pytest::prepare(turn, Tier::Default);
-    both(linted, pytest.and_then(|pytest| pytest.with_servers("pytest-default", root(), &tests)))
+    both(linted, pytest.and_then(|pytest| pytest.in_halves()))
 }
 
 /// The part `python-full`.
@@ -87,6 +86,24 @@ impl<'a> Pytest<'a> {
         }
         cargo.run(turn.mark, turn.until)?;
         Ok(Pytest { turn, venv, staged: stage(&target_dir(), "debug")? })
+    }
+
+    /// The default tests use a third of a core, so two halves run at once, each with servers of its own.
+    fn in_halves(&self) -> Result<Counts, String> {
+        let files = files_in(&source().join("tests"))?;
+        let names = files.iter().filter_map(|file| file.file_name()?.to_str());
+        let mut names: Vec<_> = names.filter(|name| name.starts_with("test_")).collect();
+        names.sort_unstable();
+        let half = |first: usize| {
+            let others = names.iter().skip(first).step_by(2).chain(&["full", "stores"]);
+            let ignored: Vec<_> = others.map(|name| format!("--ignore=python/tests/{name}")).collect();
+            let tests: Vec<_> = ignored.iter().map(String::as_str).chain(["python/tests"]).collect();
+            self.with_servers(&format!("pytest-default-{first}"), root(), &tests)
+        };
+        std::thread::scope(|scope| {
+            let (second, first) = (scope.spawn(|| half(1)), half(0));
+            sum(first, second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
+        })
     }
 
     fn with_servers(&self, name: &str, tree: &Path, tests: &[&str]) -> Result<Counts, String> {
