@@ -98,6 +98,7 @@ mod prove {
     /// Where the search for a rare defect starts. It wraps around, so an outdated seed only costs time.
     fn first_seed(scenario: Scenario, defect: Mutant) -> u64 {
         match (scenario, defect) {
+            (Scenario::Leases, Mutant::ReleaseNotRetried) => 1_255,
             (Scenario::Waiting, Mutant::ReaderJoinsClosedGroup) => 690,
             (Scenario::Waiting, Mutant::GroupClosesWithoutRecheck) => 2_438,
             (Scenario::Waiting, Mutant::LoweredLimitForgetsHolders) => 373,
