@@ -179,6 +179,11 @@ fn a_distant_reader_that_misses_whole_groups_pauses_their_readers() {
 }
 
 #[test]
+fn a_caller_that_lost_a_race_takes_no_permits_under_an_outdated_limit() {
+    passes(Scenario::WaitingRecords, 179_883_275_812_921..179_883_275_812_922);
+}
+
+#[test]
 fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
     passes(Scenario::Leases, 370..371);
 }

@@ -38,6 +38,10 @@ fn permits_of(request: &AcquireRequest) -> Permits {
     }
 }
 
+fn outdated() -> Attempt {
+    Attempt::Held(Contention { is_outdated: true, ..Contention::default() })
+}
+
 fn bundle_of(client: &LeaseClient, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
     (!grant.further.is_empty()).then(|| Arc::new(Bundle::new(client, grant.further.clone())) as _)
 }
@@ -220,7 +224,7 @@ impl Emulated {
         }
         let (is_current, queue) = try_join(reading, queue).await?;
         if !is_current {
-            return Ok(Attempt::Held(Contention { is_outdated: true, ..Contention::default() }));
+            return Ok(outdated());
         }
         let before: Vec<Mode> = queue.iter().flat_map(waiters).collect();
         let largest_ahead = before.first().map_or(0, |first| first.permits_needed());
@@ -253,6 +257,7 @@ impl Emulated {
         mut previewed: Option<Vec<bool>>,
     ) -> Result<Attempt, BackendError> {
         let (permits, mut reserved, mut last) = (permits_of(request), Vec::new(), Contention::default());
+        let mut has_lost_race = false;
         for round in 0..ROUNDS_MAX {
             let mut chosen = Vec::from_iter(likely.take());
             let is_guess = !chosen.is_empty();
@@ -264,7 +269,15 @@ impl Emulated {
                             self.state.locked().refused.as_ref().and_then(|last| last.holder.clone());
                         (taken, Contention::new(holder, None))
                     }
-                    None => summarize(&self.inspect_permits(permits.span).await?),
+                    None => {
+                        // The winner may have changed the limit, and these permits would make the new one look in use.
+                        let reading = async { Ok(!has_lost_race || self.is_current(request).await?) };
+                        let (true, seen) = try_join(reading, self.inspect_permits(permits.span)).await?
+                        else {
+                            return Ok(outdated());
+                        };
+                        summarize(&seen)
+                    }
                 };
                 let taken: Vec<bool> =
                     (0..).zip(taken).map(|(index, is_taken)| is_taken || reserved.contains(&index)).collect();
@@ -284,7 +297,7 @@ impl Emulated {
                     reserved.extend(
                         chosen.iter().filter(|_| seen.holder.is_none() && !seen.is_transient && !is_guess),
                     );
-                    last = seen;
+                    (last, has_lost_race) = (seen, !is_guess);
                 }
                 ended => return Ok(ended),
             }
