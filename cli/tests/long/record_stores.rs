@@ -2,13 +2,17 @@
 
 #![cfg(all(feature = "kubernetes", feature = "mysql", feature = "s3", feature = "sqlite"))]
 
-use leasehold_testkit::eventually;
+use std::time::Duration;
+
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
 use leasehold_testkit::mysql::MysqlServer;
+use leasehold_testkit::proxy::{Direction, Framing, Proxy};
+use leasehold_testkit::{Proc, eventually};
+use rustix::process::Signal;
 
 use crate::common::reading::creates_nothing;
-use crate::common::{Bench, Ran, SOON};
+use crate::common::{Bench, Ran, SOON, finish_started};
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_leasehold");
 
@@ -124,4 +128,23 @@ fn s3() {
     assert!(findings.contains(&format!("s3://***@{place}")) && !findings.contains(SECRET), "{findings}");
     let without_keys = ran(&bench, &format!("s3://{place}"), &["list"]);
     assert!(without_keys.code == 78 && without_keys.stderr.contains("no credentials"), "{without_keys:?}");
+}
+
+#[test]
+fn a_distant_reader_that_is_stopped_while_it_acquires_leaves_the_name_free() {
+    let (bench, server) = (Bench::new(), MinioServer::start().expect("a server"));
+    let link = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
+    link.latency(Direction::ToClient, Duration::from_millis(100), Duration::ZERO);
+    let [near, far] = [server.addr(), link.addr()]
+        .map(|addr| format!("s3://{KEY_ID}:{SECRET}@{BUCKET}/app?endpoint=http://{addr}&skew=0"));
+    printed(&bench, &near, &["init"]);
+    let leases = || server.request("GET", &format!("/{BUCKET}"), &[], "").matches("/lease/").count();
+    let before = leases();
+    let args = ["--store", &far, "run", "--shared", "doc", "--", "echo", "ran"];
+    let reader = Proc::spawn(bench.program_without_store().args(args)).expect("it starts");
+    eventually(SOON, "the reader has its slot", || (leases() > before).then_some(()));
+    assert!(reader.signal(Signal::TERM));
+    let ended = finish_started(reader);
+    assert_eq!((ended.code, ended.stdout.as_str()), (143, ""), "{ended:?}");
+    printed(&bench, &near, &["run", "-n", "doc", "--", "true"]);
 }

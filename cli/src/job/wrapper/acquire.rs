@@ -62,7 +62,8 @@ impl Wrapper<'_> {
                 self.reporter.warn("warning", fields, &found.detail);
             }
             // A store that is silent now is told by the acquire, which has its own patience.
-            watchdog.context().timeout(self.target.op_timeout / 4, client.handshake()).await;
+            let handshake = watchdog.context().timeout(self.target.op_timeout / 4, client.handshake()).await;
+            self.round_trip.get_or_init(|| handshake.and_then(Result::ok).unwrap_or_default());
             Ok(client)
         };
         let connected = self.unless_interrupted(connecting).await;
