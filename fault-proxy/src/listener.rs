@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender as Done;
 use std::time::Duration;
 
+use rustix::net::{Shutdown, shutdown};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
@@ -31,6 +32,16 @@ pub(super) struct DoorChange {
     pub(super) done: Done<io::Result<()>>,
 }
 
+/// Stops listening when it is dropped, even if a child that another thread is starting has a copy of the socket.
+struct Listening(TcpListener);
+
+impl Drop for Listening {
+    fn drop(&mut self) {
+        // Only Linux supports this.
+        let _ = shutdown(&self.0, Shutdown::Read);
+    }
+}
+
 pub(super) fn listen(addr: SocketAddr) -> io::Result<std::net::TcpListener> {
     let listener = std::net::TcpListener::bind(addr)?;
     listener.set_nonblocking(true)?;
@@ -43,7 +54,7 @@ pub(super) async fn accept_all(
     mut turns: UnboundedReceiver<DoorChange>,
 ) {
     let Ok(addr) = first.local_addr() else { return };
-    let mut listener = TcpListener::from_std(first).ok();
+    let mut listener = TcpListener::from_std(first).ok().map(Listening);
     let (mut door, mut next) = (Door::Open, 0_u64);
     loop {
         tokio::select! {
@@ -57,7 +68,7 @@ pub(super) async fn accept_all(
                     }
                     Door::Open | Door::Resetting if listener.is_some() => Ok(()),
                     Door::Open | Door::Resetting => {
-                        listen(addr).and_then(TcpListener::from_std).map(|bound| listener = Some(bound))
+                        listen(addr).and_then(TcpListener::from_std).map(|bound| listener = Some(Listening(bound)))
                     }
                 };
                 door = turn.door;
@@ -74,9 +85,9 @@ pub(super) async fn accept_all(
     }
 }
 
-async fn accept(listener: Option<&TcpListener>) -> io::Result<TcpStream> {
+async fn accept(listener: Option<&Listening>) -> io::Result<TcpStream> {
     match listener {
-        Some(listener) => Ok(listener.accept().await?.0),
+        Some(listener) => Ok(listener.0.accept().await?.0),
         None => std::future::pending().await,
     }
 }

@@ -8,6 +8,7 @@ use leasehold_postgres::{
     Host, Namespace, Pooler, PostgresBackend, PostgresConfig, SchemaMode, Secret, SslMode, rights_sql,
     schema_sql,
 };
+use leasehold_testkit::Port;
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use leasehold_testkit::tls::Pki;
 
@@ -103,9 +104,8 @@ async fn addresses() {
         wrong.ssl_mode = Some(mode);
         says(&refused(wrong).await, ErrorKind::ConfigInvalid, "PostgreSQL's protocol");
     }
-    let port =
-        TcpListener::bind("127.0.0.1:0").and_then(|closed| closed.local_addr()).expect("a port").port();
-    says(&refused(tcp("127.0.0.1", port)).await, ErrorKind::Unavailable, "connection was refused");
+    let closed = Port::pick().expect("a port");
+    says(&refused(tcp("127.0.0.1", closed.number())).await, ErrorKind::Unavailable, "connection was refused");
     let dir = std::env::temp_dir();
     let socket = PostgresConfig::new(Host::Unix { dir, port: 1 }, "d", "u");
     says(&refused(socket).await, ErrorKind::Unavailable, "socket");

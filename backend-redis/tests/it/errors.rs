@@ -7,6 +7,7 @@ use leasehold_core::{
     Watchdog,
 };
 use leasehold_redis::{Address, Protocol, RedisBackend, RedisConfig, Secret, TlsConfig};
+use leasehold_testkit::Port;
 use leasehold_testkit::redis::{ClientAuth, RedisOptions, RedisServer};
 use leasehold_testkit::tls::Pki;
 
@@ -270,9 +271,8 @@ async fn addresses_where_nobody_answers() {
     silent.connect_timeout = Duration::from_millis(300);
     let error = refused(silent).await;
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
-    let addr = listener.local_addr().expect("bound");
-    drop(listener);
-    let error = refused(config(addr)).await;
+    let closed = Port::pick().expect("a port");
+    let error = refused(config(closed.addr())).await;
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
     assert!(error.message().contains("connection was refused"), "{error}");
     let error = refused(RedisConfig::new(Address::Unix("/nowhere/at/all.sock".into()))).await;

@@ -1,10 +1,12 @@
 //! Ports of this machine: one for each server of a test, and who listens on it.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixListener};
 use std::time::Duration;
+
+use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, socket_with, sockopt};
 
 use crate::process_ids;
 
@@ -78,7 +80,7 @@ impl Port {
         let addr = self.addr();
         // Somebody who listens on every address would answer though this one can still be bound.
         let answers = TcpStream::connect_timeout(&addr, ANSWER_WITHIN).is_ok();
-        if !answers && TcpListener::bind(addr).is_ok() {
+        if !answers && try_bind(addr).is_ok() {
             return Ok(());
         }
         let who = match listeners(self.number).as_slice() {
@@ -87,6 +89,13 @@ impl Port {
         };
         Err(io::Error::new(io::ErrorKind::AddrInUse, format!("{who} is on port {} already", self.number)))
     }
+}
+
+/// Does not listen: a child that another thread is starting has a copy of each socket, and would keep the port taken.
+fn try_bind(addr: SocketAddr) -> io::Result<()> {
+    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
+    sockopt::set_socket_reuseaddr(&socket, true)?;
+    Ok(bind(&socket, &addr)?)
 }
 
 /// Whether the process `pid` itself listens on TCP port `port`, as the kernel's own tables say.
@@ -144,6 +153,11 @@ fn has_one_of(pid: i32, sockets: &[String]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+    use std::process::Command;
+
+    use rustix::net::{Shutdown, shutdown};
+
     use super::*;
 
     #[test]
@@ -161,8 +175,19 @@ mod tests {
         assert!(!listens(1, port.number()), "pid 1 has nothing to do with it");
         let error = port.check_free().expect_err("somebody listens");
         assert!(error.to_string().contains(&me.to_string()), "{error}");
-        drop(listener);
+        // Unlike a drop, this also ends the copy in a child that another test is starting.
+        shutdown(&listener, Shutdown::Read).expect("it listens");
         port.check_free().expect("nobody listens any more");
+    }
+
+    #[test]
+    fn a_port_stays_free_while_another_thread_starts_children() {
+        let port = Port::pick().expect("a port");
+        let starting = std::thread::spawn(|| (0..200).all(|_| Command::new("true").status().is_ok()));
+        while !starting.is_finished() {
+            port.check_free().expect("nobody listens");
+        }
+        assert!(starting.join().expect("no panic"));
     }
 
     #[test]

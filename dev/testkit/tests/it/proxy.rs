@@ -3,12 +3,13 @@
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU32;
+use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use leasehold_testkit::eventually;
 use leasehold_testkit::proxy::{Action, Direction, Ending, Framing, Peer, Proxy, When};
 use leasehold_testkit::redis::{Connection, RedisServer, Reply, encode};
+use leasehold_testkit::{Port, eventually};
 
 use Direction::{ToClient, ToServer};
 
@@ -368,9 +369,22 @@ fn new_connections_are_refused_or_reset_and_old_ones_go_on() {
 }
 
 #[test]
+fn a_proxy_refuses_at_once_while_another_thread_starts_children() {
+    let server = Server::start();
+    let proxy = Proxy::start(server.addr, Framing::Reads).expect("a port");
+    let starting = std::thread::spawn(|| (0..200).all(|_| Command::new("true").status().is_ok()));
+    for _ in (0..2_000).take_while(|_| !starting.is_finished()) {
+        proxy.refuse();
+        assert!(TcpStream::connect(proxy.addr()).is_err());
+        proxy.heal();
+    }
+    assert!(starting.join().expect("no panic"));
+}
+
+#[test]
 fn a_target_that_is_not_there_is_told_by_a_reset() {
-    let nobody = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");
-    let proxy = Proxy::start(nobody, Framing::Reads).expect("a port");
+    let nobody = Port::pick().expect("a port");
+    let proxy = Proxy::start(nobody.addr(), Framing::Reads).expect("a port");
     Client::connect(&proxy).ends_with(ErrorKind::ConnectionReset);
     assert_eq!(proxy.counts().unreachable, 1);
     let server = Server::start();

@@ -11,6 +11,7 @@ use leasehold_testkit::redis::{
     Connection, Keep, Persistence, RedisCluster, RedisOptions, RedisSentinels, RedisServer, Reply, StartError,
 };
 use leasehold_testkit::{MARK, Port, Process, WallClock, children_of, eventually, listens, stat_of};
+use rustix::net::{Shutdown, shutdown};
 
 /// Far above what a loaded machine needs for one turn of the scheduler.
 const BOUND: Duration = Duration::from_secs(20);
@@ -54,7 +55,7 @@ fn an_impostor_on_the_port_is_found_before_anything_is_started() {
     let error = RedisOptions::new().port(port).start().expect_err("somebody answers");
     assert!(matches!(error, StartError::NoPort(_)), "{error}");
     assert!(error.to_string().contains(&std::process::id().to_string()), "{error} does not say who");
-    drop(stranger);
+    shutdown(&stranger, Shutdown::Read).expect("it listens");
     RedisOptions::new().port(port).start().expect("nobody is there now");
 }
 
@@ -67,7 +68,7 @@ fn an_impostor_that_came_while_the_server_was_down_is_found() {
     let error = server.restart(Keep::Nothing).expect_err("somebody answers");
     assert!(matches!(error, StartError::NoPort(_)), "{error}");
     assert_eq!(server.pid(), None);
-    drop(impostor);
+    shutdown(&impostor, Shutdown::Read).expect("it listens");
     server.restart(Keep::Data).expect("nobody is there now");
     assert_eq!(process_id(&server), server.pid().expect("it runs").to_string());
     assert_eq!(server.must(["GET", "kept"]).text().as_deref(), Some("yes"), "nothing was thrown away");
