@@ -41,10 +41,10 @@ const TEXT_MAX: usize = 256 << 10;
 const INLINE_MAX: usize = 4 << 10;
 
 fn literal(bytes: impl AsRef<[u8]>) -> String {
-    let digit = |half: u8| char::from(b"0123456789abcdef"[usize::from(half)]);
-    let digits: String =
+    let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+    let digits: Vec<u8> =
         bytes.as_ref().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
-    format!("X'{digits}'")
+    ["X'", str::from_utf8(&digits).expect("hexadecimal digits"), "'"].concat()
 }
 
 fn is_conflict(error: &sqlx::Error) -> bool {

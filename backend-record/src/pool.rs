@@ -216,19 +216,23 @@ impl Pool {
                 _ => drop(sender.send(Err(closed()))),
             }
         });
-        if is_queued {
-            if let Err(unserved) = Call::new(self.pace(lane)).queue(priority, &mut admitted).await {
-                // Either the task has its turn by now, or it will never send the request.
-                admitted.close();
-                admitted.try_recv().map_err(|_| StoreError::unserved(unserved))?;
-            }
-            self.context.restart_timeouts(self.context.now());
-        }
-        let result = poll_fn(|cx| {
+        let mut result = pin!(maybe_done(poll_fn(|cx| {
             self.context.restart_timeouts(request.started_at.lock().unwrap_or(BootTime::ZERO));
             Pin::new(&mut receiver).poll(cx)
+        })));
+        // A call sleeps until its result, which saves a thread switch. A renewal must leave the queue when it is sent,
+        // because other requests' answers extend its timeout there.
+        let dequeued = poll_fn(|cx| match lane {
+            Lane::Calls => result.as_mut().poll(cx),
+            Lane::Renewals => Pin::new(&mut admitted).poll(cx).map(drop),
         });
-        let result = result.await.unwrap_or_else(|_| Err(stopped()));
+        if is_queued && let Err(unserved) = Call::new(self.pace(lane)).queue(priority, dequeued).await {
+            // Either the task has its turn by now, or it will never send the request.
+            admitted.close();
+            admitted.try_recv().map_err(|_| StoreError::unserved(unserved))?;
+        }
+        result.as_mut().await;
+        let result = result.take_output().and_then(Result::ok).unwrap_or_else(|| Err(stopped()));
         result.inspect(|_| self.context.restart_timeouts(self.context.now()))
     }
 
