@@ -250,7 +250,7 @@ impl Store {
     ) -> Result<Arc<Wire>, BackendError> {
         self.conn.refuse_closed(call.op())?;
         match purpose {
-            Purpose::Renewals => self.renewals.wire(call, &self.conn, purpose).await,
+            Purpose::Renewals => Box::pin(self.renewals.wire(call, &self.conn, purpose)).await,
             _ => {
                 let (link, own) = self.link();
                 if let Some(wire) = link.open_wire() {
@@ -265,7 +265,7 @@ impl Store {
                 {
                     return Ok(wire);
                 }
-                link.wire(call, &self.conn, own).await
+                Box::pin(link.wire(call, &self.conn, own)).await
             }
         }
     }
