@@ -144,7 +144,6 @@ fn run_or_fail(
             observers,
             systemd,
             target,
-            round_trip: std::sync::OnceLock::new(),
             reached_at: std::sync::Mutex::default(),
             period,
         };

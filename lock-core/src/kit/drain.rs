@@ -12,6 +12,8 @@ pub(crate) const MOMENT: Duration = Duration::from_secs(1);
 const HISTORY_MOMENT: Duration = Duration::from_secs(5);
 /// The same for a quorum's slow node. It is short because a dead node delays every exit that long.
 const REPLICA_MOMENT: Duration = Duration::from_millis(300);
+/// The most for a clean-up that makes progress. Undoing an emulated read lock takes some twenty round trips.
+const CLEANUP_MAX: Duration = Duration::from_secs(6);
 
 impl Entry {
     /// The end of this write's last moment, in an exit that began at `began`.
@@ -22,6 +24,14 @@ impl Entry {
             _ => MOMENT,
         };
         self.last_call.unwrap_or(began) + moment
+    }
+
+    /// Until when a clean-up's progress prolongs its last moment.
+    pub(crate) fn progress_ends(&self, began: BootTime) -> BootTime {
+        if self.kind != WriteKind::Cleanup || self.error.is_some() {
+            return BootTime::ZERO;
+        }
+        (self.progressed_at + MOMENT).min(self.last_call.unwrap_or(began) + CLEANUP_MAX)
     }
 }
 

@@ -91,6 +91,8 @@ pub(crate) struct Entry {
     pub(crate) helps_until: BootTime,
     /// When an exit first gave it a last moment, which is granted only once.
     pub(crate) last_call: Option<BootTime>,
+    /// When its call last reported progress.
+    pub(crate) progressed_at: BootTime,
     pub(crate) error: Option<BackendError>,
     key: Key,
 }
@@ -125,7 +127,15 @@ impl PendingWrites {
         helps_until: BootTime,
     ) -> Ticket {
         let key = (name.given(), self.serial.fetch_add(1, Ordering::Relaxed));
-        let entry = Entry { kind, since, helps_until, last_call: None, error: None, key: key.clone() };
+        let entry = Entry {
+            kind,
+            since,
+            helps_until,
+            last_call: None,
+            progressed_at: BootTime::ZERO,
+            error: None,
+            key: key.clone(),
+        };
         let slot = self.table.locked().entries.insert(entry);
         self.listed.fetch_add(1, Ordering::Relaxed);
         Ticket { list: Arc::clone(self), key, slot }
@@ -229,6 +239,16 @@ impl Ticket {
         let error = error.map(BackendError::without_source);
         self.with(|entry| entry.error = error);
         self.list.changed.notify_waiters();
+    }
+
+    /// A function that notes the progress of this write, and that may outlive the ticket.
+    pub(crate) fn progress(&self) -> impl Fn(BootTime) + Send + Sync + use<> {
+        let (list, slot, serial) = (Arc::clone(&self.list), self.slot, self.key.1);
+        move |at| {
+            if let Some(entry) = list.table.locked().entries.get_mut(slot).filter(|it| it.key.1 == serial) {
+                entry.progressed_at = entry.progressed_at.max(at);
+            }
+        }
     }
 
     /// The store has acknowledged a release that will be repeated as a precaution.

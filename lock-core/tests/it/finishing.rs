@@ -1,13 +1,15 @@
 //! Records and releases through an outage, and how long an exit waits for them. Default settings, in virtual time.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Effect, Error, ErrorKind, Facets, Fenced, FencedStore,
-    FencedValue, Inspection, Lease, LeaseBackend, LeaseClient, LeaseName, Profile, ReleaseRequest, Released,
-    RenewAnswer, Renewal, Settings, Stale, StepError, Token, Waiter, WriteKind, async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, Effect, Error, ErrorKind, Facets, Fenced,
+    FencedStore, FencedValue, ForceRelease, Inspection, Lease, LeaseBackend, LeaseClient, LeaseName, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Stale, StepError, Token, Waiter, WriteKind,
+    async_trait,
 };
 use tokio::time::{Instant, sleep, timeout};
 
@@ -20,6 +22,9 @@ struct Away {
     store: LeaseClient,
     profile: Profile,
     outage: Mutex<(Instant, ErrorKind)>,
+    /// How many requests of 100 ms each call takes.
+    requests: AtomicU32,
+    context: BackendContext,
 }
 
 struct World {
@@ -39,7 +44,8 @@ impl World {
         let mut profile = store.client().profile().clone();
         change(&mut profile);
         let outage = Mutex::new((Instant::now(), ErrorKind::Unavailable));
-        let away = Arc::new(Away { store: store.client(), profile, outage });
+        let (requests, context) = (AtomicU32::new(0), store.watchdog().context());
+        let away = Arc::new(Away { store: store.client(), profile, outage, requests, context });
         let client = LeaseClient::with_backend(Arc::clone(&away) as _, store.watchdog());
         World { away, client, witness: store.rival().expect("no threads are needed") }
     }
@@ -267,8 +273,52 @@ async fn a_waiter_whose_lease_expires_before_its_work_waits_again() -> Result<()
     Ok(())
 }
 
+/// etcd and ZooKeeper restart a lease's TTL when they return, and report the whole TTL as remaining.
+#[tokio::test(start_paused = true)]
+async fn a_waiter_awaits_the_record_although_the_grant_ended_before_its_reported_time() -> Result<(), Error> {
+    let world = World::new();
+    let former = world.witness.lock("job").ttl(S(120)).once_for("key");
+    let held = former.acquire().await?.expect("not done");
+    let finishing = async {
+        sleep(S(1)).await;
+        world.fail_for(S(100), ErrorKind::Unavailable);
+        assert!(world.client.inspect_str("job").await.is_err());
+        sleep(S(1)).await;
+        world.fail_for(Duration::ZERO, ErrorKind::Unavailable);
+        let end =
+            ForceRelease::new(held.name().clone(), held.token(), "test", "test", world.away.context.now());
+        world.witness.backend().facets().admin.expect("admin").force_release(&end).await?;
+        sleep(S(2)).await;
+        former.mark_done(&held).await
+    };
+    let rival = world.client.lock("job").once_for("key");
+    let (repeated, recorded) = tokio::join!(rival.run(async |_| Ok::<_, Error>(())), finishing);
+    assert_eq!(repeated?, None);
+    recorded
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flush_waits_for_a_cancelled_acquire_while_the_store_responds() {
+    // Without requests, the store is silent.
+    for (requests, limit, expected) in [(22, FOREVER, 4), (22, S(2), 2), (45, FOREVER, 6), (0, FOREVER, 1)] {
+        let world = World::new();
+        world.away.requests.store(requests, Ordering::Relaxed);
+        if requests == 0 {
+            world.fail_for(FOREVER, ErrorKind::Timeout);
+        }
+        assert!(timeout(S(1) / 20, world.client.lock("job").acquire()).await.is_err());
+        let (left, took) = timed(world.client.flush(limit)).await;
+        assert_eq!((took, left.is_empty()), (expected, expected == 4), "{requests} requests, {limit:?}");
+        assert!(!left.is_empty() || !world.is_taken().await);
+    }
+}
+
 impl Away {
     async fn reach(&self) -> Result<(), BackendError> {
+        for _ in 0..self.requests.load(Ordering::Relaxed) {
+            sleep(S(1) / 10).await;
+            self.context.restart_timeouts(self.context.now());
+        }
         let (until, kind) = *self.outage.lock().expect("no panic");
         if Instant::now() >= until {
             return Ok(());

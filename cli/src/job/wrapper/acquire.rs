@@ -62,8 +62,7 @@ impl Wrapper<'_> {
                 self.reporter.warn("warning", fields, &found.detail);
             }
             // A store that is silent now is told by the acquire, which has its own patience.
-            let handshake = watchdog.context().timeout(self.target.op_timeout / 4, client.handshake()).await;
-            self.round_trip.get_or_init(|| handshake.and_then(Result::ok).unwrap_or_default());
+            let _ = watchdog.context().timeout(self.target.op_timeout / 4, client.handshake()).await;
             Ok(client)
         };
         let connected = self.unless_interrupted(connecting).await;
@@ -279,7 +278,7 @@ impl Wrapper<'_> {
             let observe = |seen: &leasehold::Contention| {
                 refusals.send_replace(seen.largest_ahead);
                 self.note_response();
-                former.inspect(|former| former.refused(seen));
+                former.inspect(|former| former.refused());
                 self.warn_of_excess(seen, &mut told_excess);
                 let holder = seen.holder.as_ref().map(|holder| holder.token);
                 if told != Some(holder) {

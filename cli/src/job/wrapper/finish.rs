@@ -19,11 +19,6 @@ use crate::output::report::Weight;
 /// For how long a failing record is retried after a stop. Its error may be older than the store's return, so this outlasts an
 /// attempt from that time, a backoff and a reconnect. Docker kills after 10 s.
 const STOP_GRACE: Duration = Duration::from_secs(6);
-/// An interrupted attempt for a read lock can take as long as this many inspections to end and to be undone.
-const UNDO_ROUND_TRIPS: u32 = 32;
-/// A flush waits for the shorter of these times by itself.
-const UNDO_MIN: Duration = Duration::from_secs(1);
-const UNDO_MAX: Duration = Duration::from_secs(5);
 
 impl Wrapper<'_> {
     /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,
@@ -159,10 +154,9 @@ impl Wrapper<'_> {
         };
         let left = match flushed {
             Some(left) => left,
-            None => {
-                self.undo_attempts(client, limit).await;
-                client.flush(Duration::ZERO).await
-            }
+            None if outage::awaited(client).next().is_some() => client.flush(Duration::ZERO).await,
+            // What is left delays the exit only while the store responds.
+            None => client.flush(limit.min(STOP_GRACE)).await,
         };
         // A step that has begun is not interrupted, because it would leave its leases behind.
         if !stop::is_requested() {
@@ -170,14 +164,6 @@ impl Wrapper<'_> {
         }
         crate::context::connect::finish(client, watchdog, Duration::ZERO).await;
         left.iter().all(|write| matches!(write.kind, WriteKind::History | WriteKind::Replica))
-    }
-
-    /// After a stop, gives a distant store the time to undo an attempt. A pending record or release has had its time already.
-    async fn undo_attempts(&self, client: &LeaseClient, limit: Duration) {
-        let needed = self.round_trip.get().map_or(Duration::ZERO, |one| *one * UNDO_ROUND_TRIPS).min(limit);
-        if needed > UNDO_MIN && outage::awaited(client).next().is_none() {
-            client.await_cleanups(needed.min(UNDO_MAX)).await;
-        }
     }
 
     /// Completes once a signal has asked this run to end, or its parent has ended.

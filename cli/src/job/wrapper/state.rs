@@ -47,8 +47,6 @@ pub(in crate::job) struct Wrapper<'a> {
     pub(in crate::job) target: Target<'a>,
     /// When the store last refused or granted the name.
     pub(in crate::job) reached_at: std::sync::Mutex<Option<Instant>>,
-    /// What the handshake measured.
-    pub(in crate::job) round_trip: std::sync::OnceLock<std::time::Duration>,
     /// The job and period of `--once-per` or `--once-for`.
     pub(in crate::job) period: std::sync::OnceLock<(leasehold::OncePer, leasehold::Period)>,
 }

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | Record | for five minutes or one TTL, whichever is longer | as long |
 //! | Release | while the grant may exist | as long, and a minute at most |
-//! | Clean-up | for one TTL | a second |
+//! | Clean-up | for one TTL | a second; six while its requests succeed |
 //! | History | while its queue lives | a second; five while its requests succeed |
 //! | Replica | never | 300 ms |
 //!
@@ -42,6 +42,7 @@ impl LeaseClient {
     /// It waits for the record of finished work while that is retried: for five minutes, or for one TTL if that is longer. It
     /// waits for a release while the store may still have the grant, and for a minute at most. `limit` cuts both short; pass
     /// `Duration::MAX` for none. Whatever is left then gets one more second, and a history whose requests succeed gets five.
+    /// Within `limit`, the clean-up of a cancelled acquire gets six while the store responds.
     /// After three seconds it [logs](crate::events) what it is waiting for.
     ///
     /// # Cancel safety
@@ -66,7 +67,8 @@ impl LeaseClient {
         self.reporting(waiting).await;
         let began = self.now();
         pending.last_call(began);
-        pending.drain(&context, began + MOMENT, |entry| entry.moment_ends(began)).await;
+        let until = |entry: &Entry| entry.moment_ends(began).max(entry.progress_ends(began).min(end));
+        pending.drain(&context, began + MOMENT, until).await;
         self.pending_writes()
     }
 

@@ -392,16 +392,24 @@ async fn renew(shared: &Weak<WatchdogShared>, batch: Batch) {
 async fn clean_up(timing: &Timing, abandoned: Abandoned) {
     let Abandoned { attempt, give_up, release: mut task } = abandoned;
     let has_continued = Arc::new(AtomicBool::new(false));
-    let flag = Arc::clone(&has_continued);
+    let (flag, progress) = (Arc::clone(&has_continued), task.ticket.progress());
+    let relay = move |at| {
+        flag.store(true, Ordering::Relaxed);
+        progress(at);
+    };
     // A task of its own: a panic in it must not eat the clean-up.
-    let mut running = tokio::spawn(relayed(attempt, move |_| flag.store(true, Ordering::Relaxed)));
+    let mut running = tokio::spawn(relayed(attempt, relay));
     let left = give_up.since(timing.now());
     match timing.within(left, &mut running).await {
         // A refused try leaves nothing behind, and neither does a failure that provably had no effect.
         Some(Ok(Ok(Attempt::Held(_)))) if task.again_at.is_none() => {}
         Some(Ok(Err(e))) if e.effect() == Effect::None && task.again_at.is_none() => {}
         Some(Ok(Ok(Attempt::Held(_)))) => release(timing, task).await,
-        Some(Ok(Ok(Attempt::Granted(_)))) => release(timing, task).await,
+        Some(Ok(Ok(Attempt::Granted(_)))) => {
+            // Some backends report only slow responses.
+            task.ticket.progress()(timing.now());
+            release(timing, task).await;
+        }
         // Unknown, or a panic somewhere in between.
         Some(Ok(Err(_)) | Err(_)) => {
             task.again_at = Some(timing.now() + task.timeout);
@@ -448,7 +456,7 @@ async fn release(timing: &Timing, mut task: ReleaseTask) {
         let mut request = ReleaseRequest::new(task.claim.clone(), sent_at);
         request.keep_for = task.keep_until.since(sent_at);
         let call = AssertUnwindSafe(task.backend.release(&request)).catch_unwind();
-        let answer = timing.within(task.timeout, call).await;
+        let answer = timing.within(task.timeout, relayed(call, task.ticket.progress())).await;
         drop(permit);
         guarded(|| drop(task.place.take()));
         if answer.is_some() {

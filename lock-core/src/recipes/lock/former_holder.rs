@@ -2,12 +2,15 @@
 //!
 //! The holder's lease may have expired during the outage, although its work had finished. Both then reach the store at
 //! about the same time, and without this pause the waiter would often be first.
+//!
+//! A grant that ends early does not prove that its work is recorded. etcd and ZooKeeper restart a TTL when they return, and
+//! report only an upper bound of what remains.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::types::sync::MutexExt;
-use crate::{BootTime, Contention, Lease, LeaseClient};
+use crate::{BootTime, Lease, LeaseClient};
 
 /// From the waiter's first response after an outage. It covers a request of the holder that hangs for a store's default
 /// timeout of 2 s, and leaves the name idle for less than 5 s.
@@ -34,8 +37,6 @@ struct Seen {
     answered: BootTime,
     /// Its first response after the last outage.
     recovered: Option<BootTime>,
-    /// When the last holder's grant was to expire.
-    expires: Option<BootTime>,
     granted: BootTime,
 }
 
@@ -44,7 +45,7 @@ impl FormerHolder {
     pub fn new(client: &LeaseClient, after_outage: bool) -> Self {
         let began = client.now();
         let recovered = after_outage.then_some(began);
-        let seen = Seen { answered: began, recovered, expires: None, granted: began };
+        let seen = Seen { answered: began, recovered, granted: began };
         FormerHolder { client: client.clone(), began, seen: Mutex::new(seen) }
     }
 
@@ -60,12 +61,8 @@ impl FormerHolder {
     }
 
     /// Notes a refusal.
-    pub fn refused(&self, refusal: &Contention) {
-        self.answered(|seen, now| {
-            if refusal.holder.is_some() {
-                seen.expires = refusal.remaining.map(|remaining| now + remaining);
-            }
-        });
+    pub fn refused(&self) {
+        self.answered(|_, _| ());
     }
 
     /// Notes the grant.
@@ -82,12 +79,10 @@ impl FormerHolder {
     /// if the former holder may still write it, and returns whether it slept.
     pub async fn await_record(&self, lease: &Lease, limit: Duration) -> bool {
         let (now, until) = self.answered(|seen, now| {
-            // A name that is free before its grant could expire was released, and a release follows the record.
-            let was_released = seen.expires.is_some_and(|expires| seen.granted < expires.before(GRACE));
             // A read that has timed out says nothing about the link.
             let read = now.since(seen.granted.max(self.client.failed_at()));
             let slow_link = (read * READS_PER_RECORD).min(SLOW_LINK_MAX);
-            (now, seen.recovered.filter(|_| !was_released).map(|at| at + GRACE + slow_link))
+            (now, seen.recovered.map(|at| at + GRACE + slow_link))
         });
         let own_limit =
             lease.cell.hard_end().since(now).min(lease.cell.plan.progress_every.unwrap_or(Duration::MAX));

@@ -254,7 +254,7 @@ impl OncePer {
     /// As [`Lock::acquire`].
     pub async fn acquire(&self) -> Result<Option<Lease>, Error> {
         let (name, former) = (self.lock.name.clone()?, FormerHolder::new(&self.lock.options.client, false));
-        let mut observe = |refusal: &Contention| former.refused(refusal);
+        let mut observe = |_: &Contention| former.refused();
         let mut waiting = self.lock.options.waiting().observed_by(&mut observe);
         let status = self.status_within(&mut waiting, &name).await?;
         if status.is_done {
