@@ -12,8 +12,10 @@ pub(crate) const MOMENT: Duration = Duration::from_secs(1);
 const HISTORY_MOMENT: Duration = Duration::from_secs(5);
 /// The same for a quorum's slow node. It is short because a dead node delays every exit that long.
 const REPLICA_MOMENT: Duration = Duration::from_millis(300);
-/// The most for a clean-up that makes progress. Undoing an emulated read lock takes some twenty round trips.
+/// The most for a clean-up that makes progress. Undoing an emulated read lock takes some thirty round trips.
 const CLEANUP_MAX: Duration = Duration::from_secs(6);
+/// Without progress for a store's default request timeout, the store counts as silent.
+const SILENCE: Duration = Duration::from_secs(2);
 
 impl Entry {
     /// The end of this write's last moment, in an exit that began at `began`.
@@ -28,10 +30,10 @@ impl Entry {
 
     /// Until when a clean-up's progress prolongs its last moment.
     pub(crate) fn progress_ends(&self, began: BootTime) -> BootTime {
-        if self.kind != WriteKind::Cleanup || self.error.is_some() {
-            return BootTime::ZERO;
-        }
-        (self.progressed_at + MOMENT).min(self.last_call.unwrap_or(began) + CLEANUP_MAX)
+        let progressed_at =
+            self.progressed_at.filter(|_| self.kind == WriteKind::Cleanup && self.error.is_none());
+        progressed_at
+            .map_or(BootTime::ZERO, |at| (at + SILENCE).min(self.last_call.unwrap_or(began) + CLEANUP_MAX))
     }
 }
 

@@ -92,7 +92,7 @@ pub(crate) struct Entry {
     /// When an exit first gave it a last moment, which is granted only once.
     pub(crate) last_call: Option<BootTime>,
     /// When its call last reported progress.
-    pub(crate) progressed_at: BootTime,
+    pub(crate) progressed_at: Option<BootTime>,
     pub(crate) error: Option<BackendError>,
     key: Key,
 }
@@ -132,7 +132,7 @@ impl PendingWrites {
             since,
             helps_until,
             last_call: None,
-            progressed_at: BootTime::ZERO,
+            progressed_at: None,
             error: None,
             key: key.clone(),
         };
@@ -246,14 +246,14 @@ impl Ticket {
         let (list, slot, serial) = (Arc::clone(&self.list), self.slot, self.key.1);
         move |at| {
             if let Some(entry) = list.table.locked().entries.get_mut(slot).filter(|it| it.key.1 == serial) {
-                entry.progressed_at = entry.progressed_at.max(at);
+                entry.progressed_at = entry.progressed_at.max(Some(at));
             }
         }
     }
 
     /// The store has acknowledged a release that will be repeated as a precaution.
     pub(crate) fn becomes_cleanup(&self) {
-        self.with(|entry| (entry.kind, entry.error) = (WriteKind::Cleanup, None));
+        self.with(|entry| (entry.kind, entry.error, entry.progressed_at) = (WriteKind::Cleanup, None, None));
         self.list.changed.notify_waiters();
     }
 

@@ -1,6 +1,7 @@
 //! Records and releases through an outage, and how long an exit waits for them. Default settings, in virtual time.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ struct Away {
     store: LeaseClient,
     profile: Profile,
     outage: Mutex<(Instant, ErrorKind)>,
-    /// How many requests of 100 ms each call takes.
-    requests: AtomicU32,
+    /// How many requests each call makes, and the milliseconds that one takes.
+    requests: Mutex<(u32, u64)>,
     context: BackendContext,
 }
 
@@ -44,7 +45,7 @@ impl World {
         let mut profile = store.client().profile().clone();
         change(&mut profile);
         let outage = Mutex::new((Instant::now(), ErrorKind::Unavailable));
-        let (requests, context) = (AtomicU32::new(0), store.watchdog().context());
+        let (requests, context) = (Mutex::default(), store.watchdog().context());
         let away = Arc::new(Away { store: store.client(), profile, outage, requests, context });
         let client = LeaseClient::with_backend(Arc::clone(&away) as _, store.watchdog());
         World { away, client, witness: store.rival().expect("no threads are needed") }
@@ -299,25 +300,33 @@ async fn a_waiter_awaits_the_record_although_the_grant_ended_before_its_reported
 
 #[tokio::test(start_paused = true)]
 async fn a_flush_waits_for_a_cancelled_acquire_while_the_store_responds() {
-    // Without requests, the store is silent.
-    for (requests, limit, expected) in [(22, FOREVER, 4), (22, S(2), 2), (45, FOREVER, 6), (0, FOREVER, 1)] {
+    for (requests, limit, expected) in [
+        ((22, 100), FOREVER, 4),
+        ((2, 1_100), FOREVER, 4),
+        ((22, 100), S(2), 2),
+        ((45, 100), FOREVER, 6),
+        ((1, 60_000), FOREVER, 1),
+    ] {
         let world = World::new();
-        world.away.requests.store(requests, Ordering::Relaxed);
-        if requests == 0 {
-            world.fail_for(FOREVER, ErrorKind::Timeout);
-        }
+        *world.away.requests.lock().expect("no panic") = requests;
         assert!(timeout(S(1) / 20, world.client.lock("job").acquire()).await.is_err());
         let (left, took) = timed(world.client.flush(limit)).await;
-        assert_eq!((took, left.is_empty()), (expected, expected == 4), "{requests} requests, {limit:?}");
+        assert_eq!((took, left.is_empty()), (expected, expected == 4), "{requests:?}, {limit:?}");
         assert!(!left.is_empty() || !world.is_taken().await);
     }
 }
 
 impl Away {
     async fn reach(&self) -> Result<(), BackendError> {
-        for _ in 0..self.requests.load(Ordering::Relaxed) {
-            sleep(S(1) / 10).await;
-            self.context.restart_timeouts(self.context.now());
+        let (count, each_ms) = *self.requests.lock().expect("no panic");
+        for _ in 0..count {
+            // A record store reports the start of its request at each poll.
+            let (sent_at, mut response) = (self.context.now(), pin!(sleep(Duration::from_millis(each_ms))));
+            poll_fn(|cx| {
+                self.context.restart_timeouts(sent_at);
+                response.as_mut().poll(cx)
+            })
+            .await;
         }
         let (until, kind) = *self.outage.lock().expect("no panic");
         if Instant::now() >= until {

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | Record | for five minutes or one TTL, whichever is longer | as long |
 //! | Release | while the grant may exist | as long, and a minute at most |
-//! | Clean-up | for one TTL | a second; six while its requests succeed |
+//! | Clean-up | for one TTL | up to two seconds; six while its requests succeed |
 //! | History | while its queue lives | a second; five while its requests succeed |
 //! | Replica | never | 300 ms |
 //!

@@ -411,7 +411,8 @@ async fn clean_up(timing: &Timing, abandoned: Abandoned) {
             release(timing, task).await;
         }
         // Unknown, or a panic somewhere in between.
-        Some(Ok(Err(_)) | Err(_)) => {
+        Some(failed) => {
+            task.ticket.set_error(failed.ok().and_then(Result::err).as_ref());
             task.again_at = Some(timing.now() + task.timeout);
             release(timing, task).await;
         }
