@@ -249,6 +249,10 @@ impl LimitRecord {
                 break;
             }
             backoff.wait(&Contention::new(None, Some(until.since(self.client.now())))).await;
+            if self.client.now() >= until {
+                // The waiters may have woken during the last pause.
+                return Ok(true);
+            }
         }
         Ok(false)
     }
