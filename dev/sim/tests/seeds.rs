@@ -184,6 +184,18 @@ fn a_caller_that_lost_a_race_takes_no_permits_under_an_outdated_limit() {
 }
 
 #[test]
+fn a_caller_sees_a_limit_that_a_waiter_stored_during_its_last_pause() {
+    passes(Scenario::Waiting, 179_884_927_210_612..179_884_927_210_613);
+}
+
+#[test]
+fn an_expired_holder_may_record_while_its_successor_reads() {
+    for seed in [179_884_927_216_628, 179_884_927_218_962] {
+        passes(Scenario::WaitingRecords, seed..seed + 1);
+    }
+}
+
+#[test]
 fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
     passes(Scenario::Leases, 370..371);
 }

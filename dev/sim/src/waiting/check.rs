@@ -229,9 +229,10 @@ fn once_per_period(history: &History, job: &Request) -> Checked {
         ensure!(has_succeeded, job.ended, "periods: {job} was skipped, but no run had succeeded");
     } else if job.served != NEVER {
         for other in covering.filter(|other| other.served < job.served) {
-            // A record outlasts its lease, so a successor can begin after the expiry and before that record.
+            // A record outlasts its lease, so a successor can get the name and read the record just before it is written.
             let has_expired = |hold: &Hold| hold.request == other.id && hold.deadline <= job.served;
-            let is_late = job.served < other.ended && history.holds.iter().any(has_expired);
+            let was_first = |hold: &Hold| hold.request == job.id && hold.asked < other.ended;
+            let is_late = history.holds.iter().any(was_first) && history.holds.iter().any(has_expired);
             let is_allowed = other.end != End::Done || is_late;
             ensure!(is_allowed, job.served, "periods: {job} ran after {other} was recorded");
             if other.end == End::JobFailed {

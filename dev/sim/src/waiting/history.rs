@@ -152,6 +152,8 @@ pub(super) struct Hold {
     pub(super) is_shared: bool,
     /// The TTL that the lease reports.
     pub(super) ttl: u64,
+    /// When the request was sent that gave the work its first deadline.
+    pub(super) asked: u64,
     pub(super) from: u64,
     /// The last deadline that the work saw.
     pub(super) deadline: u64,

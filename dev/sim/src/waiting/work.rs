@@ -367,15 +367,21 @@ impl Call {
             }
         });
         let (request, from, first) = (self.id, recorder.now(), recorder.lock().holds.len());
-        recorder.lock().holds.extend(leases.iter().map(|lease| Hold {
-            request,
-            name: lease.name().clone(),
-            token: lease.token(),
-            is_shared: lease.is_shared(),
-            ttl: lease.ttl().as_nanos() as u64,
-            from,
-            deadline: 0,
-            ended: NEVER,
+        recorder.lock().holds.extend(leases.iter().map(|lease| {
+            Hold {
+                request,
+                name: lease.name().clone(),
+                token: lease.token(),
+                is_shared: lease.is_shared(),
+                ttl: lease.ttl().as_nanos() as u64,
+                // A deadline is early by at least a hundredth of the TTL.
+                asked: lease
+                    .valid_until()
+                    .map_or(from, |until| clock.true_time_of(until.before(lease.ttl() / 100 * 99))),
+                from,
+                deadline: 0,
+                ended: NEVER,
+            }
         }));
         let working = Working { recorder, holds: first..first + leases.len() };
         let end = context.now() + self.length;
