@@ -54,6 +54,8 @@ const HEAVY: &[(&str, Connections)] = &[
 
 /// The heavy cases are also the longest, so the last one must start well before the end of the run.
 const LIGHT_PER_HEAVY: usize = 7;
+/// It relies on tokens that follow the clock, so it starts before other cases raise the store's floor.
+const LOST_RECORD: &str = "fault/lost_record_is_told_and_tokens_rise";
 
 fn is_heavy(case: &Case) -> bool {
     HEAVY.iter().any(|(name, _)| *name == case.name)
@@ -96,7 +98,7 @@ impl Budget {
     pub(crate) fn ordered(&self, cases: impl IntoIterator<Item = &'static Case>) -> Vec<&'static Case> {
         let mut cases: Vec<_> = cases.into_iter().collect();
         cases.sort_by_key(|case| (endurance::runs_alone(case), Reverse(self.needs(case))));
-        cases.sort_by_key(|case| case.name != store_rules::NAME);
+        cases.sort_by_key(|case| (case.name != store_rules::NAME, case.name != LOST_RECORD));
         cases
     }
 
@@ -142,6 +144,12 @@ mod tests {
     #[test]
     fn the_rules_of_the_store_are_checked_first() {
         assert_eq!(Budget::new(Some(0)).ordered(CASES)[0].name, store_rules::NAME);
+    }
+
+    #[test]
+    fn a_record_is_lost_before_any_floor_is_raised() {
+        let budget = Budget::new(Some(0));
+        assert_eq!([budget.ordered(CASES)[1].name, budget.interleaved(CASES)[1].name], [LOST_RECORD; 2]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
+use std::time::Duration;
 
 use leasehold_core::{
     BackendError, Effect, ErrorKind, LeaseBackend, LeaseState, LostCause, ReleaseRequest, Released,
@@ -271,10 +272,15 @@ pub(crate) async fn late_reply_resurrects_nothing(bench: Bench) -> Result<(), Fa
 /// B62: if the store loses a record, the next renewal reports the loss without recreating it, and the next token is
 /// still larger.
 pub(crate) async fn lost_record_is_told_and_tokens_rise(bench: Bench) -> Result<(), Failed> {
+    /// A token that is further ahead does not follow the clock.
+    const AHEAD_MAX: Duration = Duration::from_secs(10);
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let lease = a.lease(&name, &a.settings()).await?;
-    bench.pass(a.ttl() / 8).await;
+    // Only the clock remembers a lost token, and a model case may have raised the floor a few seconds beyond it.
+    let ahead =
+        Duration::from_micros(lease.token().native().saturating_sub(a.context().clock().unix_micros()));
+    bench.pass(a.ttl() / 8 + if ahead <= AHEAD_MAX { ahead } else { Duration::ZERO }).await;
     bench.inject(Fault::LoseRecord, &name).await?;
     let told = || lease.state().is_over();
     bench.until_true("the holder learns of its loss", a.ttl(), told).await?;
