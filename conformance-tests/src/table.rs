@@ -205,6 +205,8 @@ pub const CASES: &[Case] = cases! {
         => cancel::name_stays_taken_until_blocking_work_ends;
     "cancel/shutdown_waits_for_clean_ups" needs [] proven_by [ShutdownDoesNotWait]
         => cancel::shutdown_waits_for_clean_ups;
+    "cancel/flush_waits_for_a_slow_first_response" needs [] proven_by [AbandonedNotCleaned]
+        => cancel::flush_waits_for_a_slow_first_response;
     "cancel/client_that_was_shut_down_acquires_nothing" needs [] proven_by [ShutdownForgotten]
         => cancel::client_that_was_shut_down_acquires_nothing;
 

@@ -339,3 +339,29 @@ pub(crate) async fn client_that_was_shut_down_acquires_nothing(bench: Bench) -> 
     check!(b.is_free(&name).await?.is_some(), "expected a free name, but the closed client took it");
     Ok(())
 }
+
+/// A flush waits for a cancelled acquire whose first response takes 1.5 s, so that its grant can be released.
+pub(crate) async fn flush_waits_for_a_slow_first_response(bench: Bench) -> Result<(), Failed> {
+    const DELAY: Duration = Duration::from_millis(1_500);
+    let (a, b) = bench.pair().await?;
+    let (name, settings, began) = (bench.name(), a.settings().ttl(a.long_ttl()), bench.now());
+    a.store.set_times(Op::Acquire, Fate::HoldRequest, 1);
+    poll_once(std::pin::pin!(a.client.try_acquire(&name, &settings))).await;
+    let sent = a.store.count(Op::Acquire);
+    check!(sent == 1, "expected one acquire in flight, got {sent}");
+    let flush = tokio::spawn({
+        let (client, context) = (a.client.clone(), a.watchdog.context());
+        async move {
+            client.flush(Duration::MAX).await;
+            context.now()
+        }
+    });
+    bench.pass(DELAY).await;
+    a.store.open();
+    bench.until_true("the flush ends", Duration::from_secs(6) + SOON, || flush.is_finished()).await?;
+    let waited = flush.await?.since(began);
+    check!(waited >= DELAY, "expected the flush to wait for the response, but it ended after {waited:?}");
+    bench.until_true("the client releases the grant", SOON, || a.store.count(Op::Release) >= 1).await?;
+    becomes_free(&bench, &b, &name, SOON).await?;
+    Ok(())
+}

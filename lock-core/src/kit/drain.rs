@@ -14,7 +14,8 @@ const HISTORY_MOMENT: Duration = Duration::from_secs(5);
 const REPLICA_MOMENT: Duration = Duration::from_millis(300);
 /// The most for a clean-up that makes progress. Undoing an emulated read lock takes some thirty round trips.
 const CLEANUP_MAX: Duration = Duration::from_secs(6);
-/// Without progress for a store's default request timeout, the store counts as silent.
+/// Without progress for this long, the store counts as silent. A longer request timeout does not raise it: a read, a grant and
+/// its release would then exceed [`CLEANUP_MAX`] anyway.
 const SILENCE: Duration = Duration::from_secs(2);
 
 impl Entry {

@@ -349,6 +349,8 @@ impl Drop for Attempting<'_, '_> {
     fn drop(&mut self) {
         let Some(attempt) = self.attempt.take() else { return };
         let release = self.pursuit.let_go();
+        // Most backends report nothing until their first response.
+        release.ticket.progress()(self.timeout.start);
         let give_up = self.timeout.start + self.timeout.limit;
         self.pursuit.client.submit(IoTask::Abandoned(Abandoned { attempt, give_up, release }));
     }
