@@ -3,10 +3,12 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use leasehold_core::LeaseName;
+
 use super::HOLD;
 use crate::case::{check, in_time};
 use crate::endurance::jittery::{self, Jittery};
-use crate::endurance::site::{Site, all_held, retire};
+use crate::endurance::site::{Link, Site, all_held, retire};
 use crate::{Bench, Failed, FailureKind, Outcome, Suite};
 
 const SLOW: Duration = Duration::from_millis(1_500);
@@ -20,6 +22,7 @@ const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
 const SMALL_FILTER: &str = "renew/expired_grant_is_not_revived";
 
 /// If every request takes 1.5 s from the first connection on, a client connects, and its holder keeps its lease.
+/// A rival's wait ends at most one attempt late.
 pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(SLOW).await?;
@@ -28,13 +31,33 @@ pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Fail
         let lease = client.lock(site.name()).wait(HOLD).acquire().await?;
         let took = site.context().now().since(sent);
         check!(took >= SLOW, "expected the acquire to meet a delay of {SLOW:?}, but it took {took:?}");
-        site.sleep(HOLD).await;
+        tokio::join!(site.sleep(HOLD), wait_ends_in_time(site, &link, lease.name())).1?;
         all_held("leases", std::slice::from_ref(&lease))?;
         lease.complete().await?;
         retire(&client).await;
         Ok(())
     })
     .await
+}
+
+/// The deadline falls just after the first refusal, while the rival subscribes. That can take a login and several requests.
+async fn wait_ends_in_time(site: &Site, link: &Link<'_>, name: &LeaseName) -> Result<(), Failed> {
+    let rival = link.client().await?;
+    let refused_after = async |wait| {
+        let began = site.context().now();
+        match rival.lock(name).wait(wait).acquire().await {
+            Ok(_) => Err(Failed::new("expected a refusal of the held name, got a grant")),
+            Err(error) if error.is_held() => Ok(site.context().now().since(began)),
+            Err(error) => Err(error.into()),
+        }
+    };
+    // The first attempt may prepare statements or open a session.
+    let (first, second) = (refused_after(Duration::ZERO).await?, refused_after(Duration::ZERO).await?);
+    let wait = second + SLOW / 2;
+    let (took, bound) = (refused_after(wait).await?, wait + first.max(second) + SLOW);
+    in_time!(took <= bound, "expected a wait of {wait:?} to end within {bound:?}, but it took {took:?}");
+    retire(&rival).await;
+    Ok(())
 }
 
 /// If a third of the replies are 80 ms late, the ordinary suite reports no safety failure.

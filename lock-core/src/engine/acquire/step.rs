@@ -41,6 +41,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
 pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
+/// How long a subscription may outlast the deadline. On a slow link it takes several times as long as an attempt, but
+/// cancelling it at once could cost every short wait a connection.
+const SUBSCRIBE_GRACE: Duration = Duration::from_secs(1);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
 const REFUSED_TURNS_MAX: u32 = 3;
 
@@ -285,7 +288,7 @@ impl WaitState {
                 if self.acquire.role == Role::Reader {
                     Action::Attempt
                 } else {
-                    Action::Subscribe(BootTime::MAX)
+                    Action::Subscribe(self.deadline() + SUBSCRIBE_GRACE)
                 }
             }
             (_, Event::Crowded) if is_first_round => Action::Attempt,
@@ -311,7 +314,7 @@ impl WaitState {
                 Action::Wait(now + FIRST_WAIT)
             }
             // The subscription was the one call that may end late.
-            (_, Event::Subscribed { .. })
+            (_, Event::Subscribed { .. }) | (Action::Subscribe(_), Event::Done)
                 if !is_first_round && now >= self.deadline() && self.acquire.hindered.is_none() =>
             {
                 Action::TimeOut
@@ -416,8 +419,7 @@ impl WaitState {
             return Action::Enter(self.deadline());
         }
         match self.acquire.subscription {
-            // Only the operation timeout applies.
-            Subscription::None => Action::Subscribe(BootTime::MAX),
+            Subscription::None => Action::Subscribe(self.deadline() + SUBSCRIBE_GRACE),
             _ if self.acquire.refused_turns >= REFUSED_TURNS_MAX => Action::Leave,
             _ => Action::Wait(self.deadline()),
         }
@@ -505,7 +507,7 @@ mod tests {
     #[test]
     fn an_attempt_follows_every_subscription_and_every_wake_up() {
         let steps = [
-            (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX)),
+            (1, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000))),
             (2, Subscribed { is_blocked: true }, Attempt),
             (3, refused(Blocker::Holder, Subscription::Waiting), Action::Wait(at(10_000))),
             (50, Woken { lag: None }, Attempt),
@@ -516,7 +518,7 @@ mod tests {
 
     #[test]
     fn a_refused_reader_waits_if_the_queue_blocks_it() {
-        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
         let blocked = Subscribed { is_blocked: true };
         let steps = [subscribing, (2, blocked, Action::Wait(at(502))), (502, Done, Attempt)];
         expect(&mut attempting(Role::Reader, None), &steps);
@@ -554,12 +556,12 @@ mod tests {
         let by_readers = refused(Blocker::Readers, Subscription::None);
         let steps = [
             (1, by_readers, BlockReaders),
-            (1, Done, Subscribe(BootTime::MAX)),
+            (1, Done, Subscribe(at(11_000))),
             (2, Subscribed { is_blocked: true }, Attempt),
             (3, Granted, Grant { lag: None, waited_until: None }),
         ];
         expect(&mut attempting(Role::Lock, None), &steps);
-        expect(&mut attempting(Role::Internal, None), &[(1, by_readers, Subscribe(BootTime::MAX))]);
+        expect(&mut attempting(Role::Internal, None), &[(1, by_readers, Subscribe(at(11_000)))]);
     }
 
     #[test]
@@ -613,23 +615,22 @@ mod tests {
 
     #[test]
     fn no_attempt_follows_a_subscription_that_ends_after_the_deadline() {
-        let subscribing = (9_000, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
-        expect(
-            &mut attempting(Role::Lock, None),
-            &[subscribing, (11_000, Subscribed { is_blocked: true }, TimeOut)],
-        );
+        let subscribing = (9_000, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
+        for end in [Subscribed { is_blocked: true }, Done] {
+            expect(&mut attempting(Role::Lock, None), &[subscribing, (11_000, end, TimeOut)]);
+        }
     }
 
     #[test]
     fn a_reader_that_may_not_subscribe_does_not_retry() {
-        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
         expect(&mut attempting(Role::Reader, None), &[subscribing, (2, DENIED, Fail)]);
     }
 
     #[test]
     fn a_waiter_that_has_subscribed_before_outlasts_a_denied_subscription() {
         let mut state = attempting(Role::Lock, None);
-        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(BootTime::MAX));
+        let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
         expect(&mut state, &[subscribing, (1, Subscribed { is_blocked: true }, Attempt), subscribing]);
         assert!(matches!(state.step(DENIED, at(2)), BackOff(_)));
     }
@@ -656,7 +657,7 @@ mod tests {
             (1, Outdated, Revise { is_arriving: true }),
             (2, Done, Attempt),
             (3, full, Enter(at(10_000))),
-            (4, HEAD, Subscribe(BootTime::MAX)),
+            (4, HEAD, Subscribe(at(11_000))),
             (5, Subscribed { is_blocked: true }, Attempt),
             (6, Outdated, Revise { is_arriving: false }),
             (7, Done, Attempt),
