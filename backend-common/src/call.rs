@@ -30,6 +30,8 @@ use crate::{Does, Errors};
 /// A call ends at most so many timeouts after its deadline, whatever is answered. That bounds retry loops, and a server that
 /// drips its answer.
 pub const TIMEOUTS_MAX: u32 = 16;
+/// How often a call passes on the answers to its [task](Call::task). An exit waits only for a clean-up that reports some.
+const REPORT_EVERY: Duration = Duration::from_millis(250);
 
 /// One call: its operation, its deadline, and the ways to wait within it.
 #[derive(Clone, Copy, Debug)]
@@ -232,12 +234,16 @@ impl<'a> Call<'a> {
         let (context, began, mut task, mut end) =
             (self.pace.context(), self.now(), pin!(task), self.deadline());
         loop {
-            let output = context.timeout_at(end, task.as_mut()).await;
+            let wake = if self.pace.allowance().is_zero() { end } else { end.min(self.now() + REPORT_EVERY) };
+            let output = context.timeout_at(wake, task.as_mut()).await;
             let (allowance, mut next) = (self.pace.allowance(), end);
             if !allowance.is_zero() {
                 // The other task cannot reach the client's timeout.
                 context.restart_timeouts(self.pace.heard_at());
                 next = (self.pace.heard_at() + allowance).min(self.latest);
+            }
+            if output.is_none() && (wake..end).contains(&self.now()) {
+                continue;
             }
             if output.is_some() || next <= end {
                 return output.ok_or_else(|| self.expired(began, end));
@@ -437,6 +443,26 @@ mod tests {
         assert_eq!((Call::until(&pace, give_up).deadline(), pace.allowance()), (give_up, LIMIT));
         pace.answered(now(), now());
         assert_eq!(pace.allowance(), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_answers_of_a_task_are_reported_before_its_timeout() {
+        let (clock, _watchdog, pace) = start();
+        let (now, reported) = (|| pace.context().now(), Mutex::new(BootTime::ZERO));
+        let answer = || {
+            let sent_at = now();
+            clock.advance(ms(700));
+            pace.answered(sent_at, now());
+        };
+        answer();
+        let task = Call::new(&pace).task(std::future::pending::<()>());
+        let mut waiting =
+            pin!(pace.context().relay_restarts(task, |at| *reported.lock().expect("no panic") = at));
+        let mut poll = || waiting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        assert!(poll().is_pending());
+        answer();
+        assert!(poll().is_pending());
+        assert_eq!(*reported.lock().expect("no panic"), now());
     }
 
     #[test]

@@ -227,11 +227,12 @@ impl Store {
                 Ok(None) | Err(_) => {}
             }
         }
-        if self.release_as(call, request.claim.mode, request).await? {
+        let purpose = if request.claim.token.is_none() { self.clean_up_purpose() } else { Purpose::Calls };
+        if self.release_as(call, purpose, request.claim.mode, request).await? {
             return Ok(Released::Released);
         }
         let query = |text: &Statement| release_query(text, request, &self.channel);
-        let rows = self.run(call, Does::Write, Purpose::Calls, || query(&self.statements.release)).await?;
+        let rows = self.run(call, Does::Write, purpose, || query(&self.statements.release)).await?;
         if !rows.is_empty() {
             self.after_release(request);
             self.evict(self.new_call(OP).releasing(), &request.claim.name, None).await;
@@ -244,7 +245,7 @@ impl Store {
             return Ok(Released::Released);
         }
         // The claim's mode is only a hint, and `settle` may have waited for a reader's grant.
-        if self.release_as(call, Hold::Shared, request).await? {
+        if self.release_as(call, Purpose::Calls, Hold::Shared, request).await? {
             return Ok(Released::Released);
         }
         // The release on the session may be what ended the grant.
@@ -262,6 +263,7 @@ impl Store {
     async fn release_as(
         self: &Arc<Self>,
         call: Call<'_>,
+        purpose: Purpose,
         mode: Hold,
         request: &ReleaseRequest,
     ) -> Result<bool, BackendError> {
@@ -278,7 +280,7 @@ impl Store {
             Some(queue) if queue == name => statements.await_permits.query().bind(name.as_str().to_owned()),
             Some(queue) => release(&statements.release_permit).bind(queue.as_str().to_owned()),
         };
-        let rows = Box::pin(self.run(call, Does::Write, Purpose::Calls, query)).await?;
+        let rows = Box::pin(self.run(call, Does::Write, purpose, query)).await?;
         Ok(!rows.is_empty() && queue.as_ref() != Some(name))
     }
 

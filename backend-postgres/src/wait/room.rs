@@ -8,11 +8,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use leasehold_backend_common::listen::{ALL_KEYS, Subscription};
+use leasehold_backend_common::per_runtime;
 use leasehold_backend_common::room::{self, Guest};
 use leasehold_core::{BackendError, ErrorKind, OwnerId};
 use sqlx::postgres::PgRow;
 use tokio::runtime::Handle;
 
+use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, is_full};
 use crate::lease::record::get;
@@ -68,6 +70,21 @@ impl Store {
                 store.budget.is_lean.store(false, Ordering::Relaxed);
             }
         });
+    }
+
+    /// The connection that undoes a cancelled acquire. On a slow link, the I/O thread's first login would outlast an exit, so
+    /// that clean-up borrows an idle connection for renewals. The login starts beside it, and later ones borrow nothing.
+    pub(crate) fn clean_up_purpose(self: &Arc<Self>) -> Purpose {
+        let needs_login =
+            per_runtime::current(&self.context) == self.context.io().id() && self.pool().is_empty();
+        if !needs_login || self.conn.pace.allowance().is_zero() || !self.renewals.has_idle() {
+            return Purpose::Calls;
+        }
+        let store = Arc::clone(self);
+        self.context
+            .io()
+            .spawn(async move { store.pool().warm_up(&store.conn, store.new_call("connect")).await });
+        Purpose::Renewals
     }
 
     /// Whether a pooler is known to be in transaction mode, where an idle connection costs the server nothing.

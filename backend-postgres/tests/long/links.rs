@@ -359,3 +359,19 @@ async fn a_client_that_hangs_before_its_commit_blocks_nobody_for_good() {
     let held = grant(&rival, "n", TTL).await;
     assert_eq!(held.token.epoch(), 0, "rolled back");
 }
+
+/// The clean-up runs on the I/O thread, which has no connection for calls yet. A login would outlast the flush.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flush_on_a_slow_link_undoes_a_cancelled_acquire() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
+    fixture.proxy.latency(Direction::ToClient, Duration::from_millis(1_200), Duration::ZERO);
+    let (rival, lock) = (fixture.rival().await, client.lock("job"));
+    let is_taken = async || rival.inspect(&name("job")).await.expect("a response").holder().is_some();
+    tokio::select! {
+        answer = lock.try_acquire() => panic!("the response came before the cancellation: {answer:?}"),
+        _ = until("the server grants", SOON, async || is_taken().await.then_some(())) => {}
+    }
+    client.flush(Duration::MAX).await;
+    assert!(!is_taken().await);
+}
