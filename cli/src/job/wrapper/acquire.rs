@@ -150,7 +150,7 @@ impl Wrapper<'_> {
                 "slow_store",
                 json!({ "lease": lease.name().as_str(), "round_trip_ms": crate::output::show::millis(plan.round_trip) }),
                 format_args!(
-                    "the store takes up to {} to respond: a ttl of {} leaves no time to retry a \
+                    "a call to the store takes up to {}: a ttl of {} leaves no time to retry a \
                      failed renewal. Use a longer --ttl",
                     show(plan.round_trip),
                     show(lease.ttl())
