@@ -365,7 +365,9 @@ async fn a_client_that_hangs_before_its_commit_blocks_nobody_for_good() {
 async fn a_flush_on_a_slow_link_undoes_a_cancelled_acquire() {
     let fixture = Fixture::patient(Mode::Rows).await;
     let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
-    fixture.proxy.latency(Direction::ToClient, Duration::from_millis(1_200), Duration::ZERO);
+    // Preparing the statement would double its round trip, beyond what a flush takes for silence.
+    grant(&fixture.backend, "earlier", TTL).await;
+    fixture.proxy.latency(Direction::ToClient, Duration::from_millis(1_400), Duration::ZERO);
     let (rival, lock) = (fixture.rival().await, client.lock("job"));
     let is_taken = async || rival.inspect(&name("job")).await.expect("a response").holder().is_some();
     tokio::select! {
