@@ -189,6 +189,11 @@ fn a_caller_sees_a_limit_that_a_waiter_stored_during_its_last_pause() {
 }
 
 #[test]
+fn a_try_that_undid_its_change_of_the_limit_ends_in_time() {
+    passes(Scenario::Waiting, 179_886_072_104_468..179_886_072_104_469);
+}
+
+#[test]
 fn an_expired_holder_may_record_while_its_successor_reads() {
     for seed in [179_884_927_216_628, 179_884_927_218_962] {
         passes(Scenario::WaitingRecords, seed..seed + 1);

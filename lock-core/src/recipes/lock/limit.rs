@@ -11,6 +11,8 @@
 //! Earlier releases share the record, and drop the fields that they do not know when they write it. 4ac1830 knows `limit` and
 //! `is_changing`; 5e4a0d5 also `is_set` and `lowered_from`.
 
+use std::time::Duration;
+
 use futures_util::future::try_join;
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +27,8 @@ const CURRENT: &str = Semaphore::LIMIT_KEY;
 /// A copy of the last limit that was set or reset, which restores the dropped fields of the other key.
 const LAST_SET: &str = "set";
 /// How many turns at the guard a refused caller gives a waiter to store another limit. Other callers take turns too.
-const GUARD_TURNS: u32 = 8;
+/// They count from its arrival, so that its own wait for the guard does not make a try later.
+const GUARD_TURNS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limit {
@@ -196,23 +199,27 @@ impl LimitRecord {
     pub(super) async fn settle(&self, caller: Caller) -> Result<(Limit, Vec<u8>), Error> {
         let give_up = self.guard_deadline();
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
-        let mut patient_until = None;
+        let (arrived, mut patient_until) = (self.client.now(), None);
         loop {
             let began = self.client.now();
             if let Some(found) = self.read_stored().await?.filter(|(found, _)| found.admits(caller)) {
                 return Ok(found);
             }
-            let adopt = async |guard: &Lease, old: Option<Limit>| self.adopt(guard, old, caller).await;
+            let mut changing = Duration::ZERO;
+            let adopt = async |guard: &Lease, old: Option<Limit>| {
+                let entered = self.client.now();
+                let adopted = self.adopt(guard, old, caller).await;
+                changing = self.client.now().since(entered);
+                adopted
+            };
             let adopted = self.guarded(adopt).await;
             if caller.is_arriving && matches!(adopted, Err(Error::LimitMismatch { .. })) {
                 let now = self.client.now();
-                let turns = now.since(began) * GUARD_TURNS;
+                // A change that was begun and undone would double the measure of a turn.
+                let turns = now.since(began + changing) * GUARD_TURNS;
                 // A waiter that has only just joined sleeps before it even learns of this limit.
-                let patience = turns.max(FIRST_WAIT + turns / 2);
-                if self
-                    .outwait_queue(caller, *patient_until.get_or_insert(give_up.min(now + patience)))
-                    .await?
-                {
+                let until = (arrived + turns).max(now + FIRST_WAIT + turns / 2).min(give_up);
+                if self.outwait_queue(caller, *patient_until.get_or_insert(until)).await? {
                     continue;
                 }
             }
