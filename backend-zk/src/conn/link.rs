@@ -316,6 +316,10 @@ impl Link {
             let refusal = health.as_deref().filter(|_| is_refused).and_then(|health| refusal(op, health));
             let is_frozen =
                 is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);
+            if is_frozen {
+                // A busy server may only have been late, so the next refusal is probed again.
+                health = None;
+            }
             let is_silent = is_slow || is_frozen || matches!(error, zookeeper_client::Error::Timeout);
             let goes_on = is_silent || is_refused && is_unsure;
             let error = refusal.unwrap_or_else(|| self.told(op, Does::Read, error).into_error(op));

@@ -8,6 +8,7 @@ use leasehold_core::{
 };
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::ZkBackend;
+use tokio::io::AsyncReadExt;
 
 use crate::support::*;
 
@@ -43,6 +44,28 @@ async fn a_refused_connection_names_the_limit() {
         let error = ZkBackend::connect(config, watchdog.context()).await.expect_err("full");
         assert!(error.is_retryable() && error.message().contains(words), "{error}");
     }
+}
+
+/// A busy server refuses every session, and is late with the first probe.
+#[tokio::test]
+async fn one_late_probe_does_not_hide_the_limit() {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let mut config = config(listener.local_addr().expect("bound"));
+    config.connect_timeout = Duration::from_secs(10);
+    let (watchdog, mut late) = (Watchdog::start().expect("a watchdog"), None);
+    let serving = async {
+        loop {
+            let (mut stream, mut word) = (listener.accept().await.expect("a client").0, [0; 4]);
+            if stream.read_exact(&mut word).await.is_ok() && &word == b"srvr" {
+                late.get_or_insert(stream);
+            }
+        }
+    };
+    let error = tokio::select! {
+        connected = ZkBackend::connect(config, watchdog.context()) => connected.expect_err("refused"),
+        never = serving => never,
+    };
+    assert!(late.is_some() && error.message().contains("may have reached maxClientCnxns"), "{error}");
 }
 
 /// The paths add up to 2.4 MB: in one session, the transaction that ends it would keep the server from starting.
