@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::TryStreamExt;
 use leasehold_core::{Declared, Error, ErrorKind, LeaseBackend, LeaseName};
 
-use super::SOON;
 use super::convert::excuse_conversion;
 use super::join::{Position, join_lock, waiter};
 use super::lock::{joined, lock};
 use super::wait::still_waiting;
+use super::{SOON, becomes_free};
 use crate::case::check;
 use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
@@ -166,6 +166,10 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
     }
     for reader in readers {
         reader.complete().await?;
+    }
+    // If an attempt has timed out, its clean-up runs now, and may be the one that ends the group.
+    if !a.client.pending_writes().is_empty() {
+        becomes_free(&bench, &b, &name, SOON).await?;
     }
     check_if_answered(
         &bench,
