@@ -46,7 +46,7 @@ pub(crate) fn misled(store: Arc<dyn LeaseBackend>, timeout: Duration) -> (Arc<dy
         _ => {}
     }
     let ten_years = Settings::HOLD_MAX;
-    let is_unbounded = matches!(planted(), Some(Mutant::OperationsUnbounded | Mutant::WaitNeverTimesOut));
+    let is_unbounded = planted() == Some(Mutant::OperationsUnbounded);
     let timeout = if is_unbounded { ten_years } else { timeout };
     let home = Handle::try_current().ok();
     (Arc::new(Misled { store, profile, home, known: Mutex::default() }), timeout)
@@ -194,9 +194,6 @@ impl LeaseBackend for Misled {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        if planted() == Some(Mutant::WaitNeverTimesOut) {
-            return std::future::pending().await;
-        }
         Ok(Box::new(Woken(self.store.waiter(request).await?)))
     }
 

@@ -209,8 +209,8 @@ impl WaitState {
     /// `wait` is `None` for a try.
     pub(super) fn new(now: BootTime, wait: Option<Wait>, outage_limit: Option<Duration>) -> Self {
         let until = wait.map(|wait| match wait {
-            Wait::Forever => BootTime::MAX,
-            Wait::AtMost(limit) => now + limit,
+            Wait::AtMost(limit) if !mutant!(WaitNeverTimesOut) => now + limit,
+            Wait::AtMost(_) | Wait::Forever => BootTime::MAX,
         });
         WaitState {
             started: now,
