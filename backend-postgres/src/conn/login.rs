@@ -14,7 +14,7 @@ use crate::{Host, Pooler, PostgresConfig, SslMode};
 pub(crate) enum Purpose {
     /// Whatever a caller asks.
     Calls,
-    /// Renewals, and nothing else.
+    /// Renewals. The clean-up of an abandoned acquire may borrow it.
     Renewals,
     /// Notifications.
     Waiting,

@@ -16,6 +16,8 @@ use crate::BootTime;
 
 /// A short limit would otherwise refuse bursts that a fast store absorbs.
 const QUEUE_MIN: Duration = Duration::from_secs(1);
+/// Reports that are closer together belong to one round trip.
+const SLOW_ANSWER: Duration = Duration::from_millis(100);
 
 thread_local! {
     /// The innermost timeout around the current poll.
@@ -31,7 +33,7 @@ pub(crate) fn restart_at(at: BootTime) {
 
 /// Until when the current call may wait for a connection. `None` if no timeout encloses it.
 pub(crate) fn queue_deadline() -> Option<BootTime> {
-    let RequestTimeout { start, limit, latest } = ENCLOSING.get()?;
+    let RequestTimeout { start, limit, latest, .. } = ENCLOSING.get()?;
     let start = start.max(REPORTED.get());
     let left = latest.since(start);
     // Just before the timeout, because only the backend knows that nothing was sent. An end that cannot move must also leave
@@ -74,11 +76,13 @@ pub(crate) struct RequestTimeout {
     pub(crate) limit: Duration,
     /// The end, whatever is reported.
     pub(crate) latest: BootTime,
+    /// How many slow answers the backend has reported.
+    pub(crate) slow_answers: u32,
 }
 
 impl RequestTimeout {
     pub(crate) fn new(start: BootTime, limit: Duration) -> Self {
-        RequestTimeout { start, limit, latest: BootTime::MAX }
+        RequestTimeout { start, limit, latest: BootTime::MAX, slow_answers: 0 }
     }
 
     /// The output of `call`, or `None` after a timeout. An output that is ready wins, and needs no timer.
@@ -110,6 +114,7 @@ impl RequestTimeout {
                     pin!(unconstrained(call.as_mut())).poll(cx)
                 }
             };
+            self.slow_answers += u32::from(REPORTED.get().since(self.start) >= SLOW_ANSWER);
             self.start = self.start.max(REPORTED.get());
             restart_at(outer);
             if polled.is_ready() {
@@ -148,8 +153,21 @@ mod tests {
                 }
             }
         };
-        let timeout = RequestTimeout { start: BootTime::ZERO, limit: LIMIT, latest };
+        let timeout = RequestTimeout { start: BootTime::ZERO, limit: LIMIT, latest, slow_answers: 0 };
         timeout.run(sleep_until, timeout.run(sleep_until, call)).await.flatten().is_some()
+    }
+
+    #[tokio::test]
+    async fn reports_in_quick_succession_count_as_one_slow_answer() {
+        let call = pin!(async {
+            for ms in [1, 400, 401, 800] {
+                restart_at(BootTime::ZERO + Duration::from_millis(ms));
+                tokio::task::yield_now().await;
+            }
+        });
+        let mut timeout = RequestTimeout::new(BootTime::ZERO, LIMIT);
+        timeout.run_in_place(|_| std::future::pending(), call).await;
+        assert_eq!(timeout.slow_answers, 2);
     }
 
     #[tokio::test]

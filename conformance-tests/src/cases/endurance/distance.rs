@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use leasehold_core::LeaseName;
+use leasehold_core::{LeaseClient, LeaseName};
 
 use super::HOLD;
 use crate::case::{check, in_time};
@@ -22,7 +22,7 @@ const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
 const SMALL_FILTER: &str = "renew/expired_grant_is_not_revived";
 
 /// If every request takes 1.5 s from the first connection on, a client connects, and its holder keeps its lease.
-/// A rival's wait ends at most one attempt late.
+/// A rival's wait ends at most one attempt late, and gets a name that is released during it.
 pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(SLOW).await?;
@@ -31,7 +31,12 @@ pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Fail
         let lease = client.lock(site.name()).wait(HOLD).acquire().await?;
         let took = site.context().now().since(sent);
         check!(took >= SLOW, "expected the acquire to meet a delay of {SLOW:?}, but it took {took:?}");
-        tokio::join!(site.sleep(HOLD), wait_ends_in_time(site, &link, lease.name())).1?;
+        let rivals = tokio::join!(
+            site.sleep(HOLD),
+            wait_ends_in_time(site, &link, lease.name()),
+            short_wait_sees_a_release(site, &link, &client),
+        );
+        rivals.1.and(rivals.2)?;
         all_held("leases", std::slice::from_ref(&lease))?;
         lease.complete().await?;
         retire(&client).await;
@@ -40,22 +45,58 @@ pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Fail
     .await
 }
 
-/// The deadline falls just after the first refusal, while the rival subscribes. That can take a login and several requests.
+async fn time_to_refusal(
+    site: &Site,
+    rival: &LeaseClient,
+    name: &LeaseName,
+    wait: Duration,
+) -> Result<Duration, Failed> {
+    let began = site.context().now();
+    match rival.lock(name).wait(wait).acquire().await {
+        Ok(_) => Err(Failed::new("expected a refusal of the held name, got a grant")),
+        Err(error) if error.is_held() => Ok(site.context().now().since(began)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The deadline falls just after the first refusal. A subscription can take a login and several requests.
 async fn wait_ends_in_time(site: &Site, link: &Link<'_>, name: &LeaseName) -> Result<(), Failed> {
     let rival = link.client().await?;
-    let refused_after = async |wait| {
-        let began = site.context().now();
-        match rival.lock(name).wait(wait).acquire().await {
-            Ok(_) => Err(Failed::new("expected a refusal of the held name, got a grant")),
-            Err(error) if error.is_held() => Ok(site.context().now().since(began)),
-            Err(error) => Err(error.into()),
-        }
-    };
+    let refused_after = async |wait| time_to_refusal(site, &rival, name, wait).await;
     // The first attempt may prepare statements or open a session.
     let (first, second) = (refused_after(Duration::ZERO).await?, refused_after(Duration::ZERO).await?);
     let wait = second + SLOW / 2;
     let (took, bound) = (refused_after(wait).await?, wait + first.max(second) + SLOW);
     in_time!(took <= bound, "expected a wait of {wait:?} to end within {bound:?}, but it took {took:?}");
+    retire(&rival).await;
+    Ok(())
+}
+
+/// The wait has time for another attempt, but not for a subscription. The holder releases while the first refusal is on its way.
+async fn short_wait_sees_a_release(site: &Site, link: &Link<'_>, holder: &LeaseClient) -> Result<(), Failed> {
+    let (rival, name) = (link.client().await?, site.name());
+    // The first release may load a script.
+    holder.lock(&name).wait(HOLD).acquire().await?.complete().await?;
+    let held = holder.lock(&name).wait(HOLD).acquire().await?;
+    // The first attempt may prepare statements or open a session.
+    time_to_refusal(site, &rival, &name, Duration::ZERO).await?;
+    let attempt = time_to_refusal(site, &rival, &name, Duration::ZERO).await?;
+    let (began, wait) = (site.context().now(), attempt + SLOW * 3 / 2);
+    let release = async {
+        site.sleep(SLOW / 4).await;
+        held.release().await.map(|_| site.context().now().since(began))
+    };
+    let lock = rival.lock(&name).wait(wait);
+    let (answer, freed) = tokio::join!(lock.acquire(), release);
+    let freed = freed?;
+    match answer {
+        // A release of several round trips may leave no time for an attempt.
+        Err(error) if error.is_held() => in_time!(
+            freed + attempt > wait,
+            "expected a wait of {wait:?} to get a name that was free after {freed:?}, got a refusal"
+        ),
+        answer => _ = answer?.complete().await?,
+    }
     retire(&rival).await;
     Ok(())
 }

@@ -45,6 +45,8 @@ pub(crate) struct Pursuit<'a> {
     pub(super) spared: u32,
     /// From when the wait for a ticket counts towards the next attempt's timeout.
     pub(super) late_from: Option<BootTime>,
+    /// The mean round trip of the last attempt on a slow link, and otherwise all its time.
+    pub(super) round_trip: Duration,
     owner: OwnerId,
     /// The store may hold a grant that nobody has taken over.
     unclear: bool,
@@ -68,6 +70,7 @@ impl<'a> Pursuit<'a> {
             route,
             spared: 0,
             late_from: None,
+            round_trip: Duration::ZERO,
             owner,
             unclear: false,
             late_until: None,
@@ -192,6 +195,8 @@ impl<'a> Pursuit<'a> {
                 if !is_emulated {
                     client.0.lanes.trips.add_acquire(answered_at.since(sent_at));
                 }
+                attempting.pursuit.round_trip =
+                    answered_at.since(sent_at) / attempting.timeout.slow_answers.max(1);
                 // A grant is unclear until somebody holds it; a refusal tells that nothing is held.
                 attempting.pursuit.unclear = matches!(answer, Attempt::Granted(_));
                 Ok((sent_at, answered_at, answer))

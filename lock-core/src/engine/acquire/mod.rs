@@ -322,6 +322,7 @@ impl<'a> Waiting<'a> {
                         Event::Outdated
                     }
                     Ok(TryAcquire::Held(refusal)) => {
+                        self.state.round_trip = pursuit.round_trip;
                         let limit = route.and_then(|route| route.terms());
                         seen = Contention { limit: limit.map(|it| it.capacity.min(it.usable)), ..refusal };
                         seen.is_nested =

@@ -16,7 +16,8 @@
 //!    after a refusal. Readers have a queue of their own, in which they wait only if many of them wait in the store.
 //! 2. **Subscribe, then attempt, then wait**, so that no release is missed (I9). After a
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt. Then, and for a
-//!    reader, a queue that reports the name as blocked replaces that attempt.
+//!    reader, a queue that reports the name as blocked replaces that attempt. An attempt also follows a subscription that
+//!    has used up the wait, because the name may have become free meanwhile.
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
 //! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. Denials count as one
@@ -173,6 +174,8 @@ pub(super) struct WaitState {
     pub(super) denial_limit: Duration,
     /// For how long after the deadline other clients' steps are waited out.
     pub(super) patience: Duration,
+    /// The mean round trip of the last attempt on a slow link, and otherwise all its time.
+    pub(super) round_trip: Duration,
     /// The store's last response, the end of the last wait, or the start of the outage that followed.
     answered: BootTime,
     has_failed_since: bool,
@@ -218,6 +221,7 @@ impl WaitState {
             outage_limit,
             denial_limit: outage_limit.map_or(DENIAL_MAX, |limit| limit.min(DENIAL_MAX)),
             patience: LeaseClient::OPERATION_TIMEOUT,
+            round_trip: Duration::ZERO,
             answered: now,
             has_failed_since: false,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
@@ -285,11 +289,7 @@ impl WaitState {
             (_, Event::AtHead { .. }) if !is_first_round => {
                 self.answered(now);
                 // The reader that made room was most likely admitted.
-                if self.acquire.role == Role::Reader {
-                    Action::Attempt
-                } else {
-                    Action::Subscribe(self.deadline() + SUBSCRIBE_GRACE)
-                }
+                if self.acquire.role == Role::Reader { Action::Attempt } else { self.subscribe_or_poll(now) }
             }
             (_, Event::Crowded) if is_first_round => Action::Attempt,
             (_, Event::Crowded) => Action::Enter(self.deadline()),
@@ -313,12 +313,6 @@ impl WaitState {
             {
                 Action::Wait(now + FIRST_WAIT)
             }
-            // The subscription was the one call that may end late.
-            (_, Event::Subscribed { .. }) | (Action::Subscribe(_), Event::Done)
-                if !is_first_round && now >= self.deadline() && self.acquire.hindered.is_none() =>
-            {
-                Action::TimeOut
-            }
             (action, Event::Denied { since }) => {
                 self.has_waited &= self.has_subscribed || !matches!(action, Action::Subscribe(_));
                 let is_outage = self.record_denial(now) < self.denial_limit && self.has_waited;
@@ -340,7 +334,7 @@ impl WaitState {
                 Action::TimeOut
             }
             (_, Event::Refused { by, subscription }) => self.refused(by, subscription, now),
-            (Action::BlockReaders, Event::Done) => self.after_refusal(),
+            (Action::BlockReaders, Event::Done) => self.after_refusal(now),
             (_, Event::Granted) => self.granted(now),
             (_, Event::Failed { is_outage, since }) => {
                 self.record_failure(since);
@@ -383,7 +377,7 @@ impl WaitState {
         acquire.hindered = acquire.hindered.filter(|_| by == Blocker::Others);
         match by {
             Blocker::Others => match self.hindered_for(now) {
-                None => self.after_refusal(),
+                None => self.after_refusal(now),
                 Some(waited) if waited >= self.patience => Action::GiveUp,
                 Some(waited) => {
                     let pause = (waited / 2).clamp(PollWaiter::PAUSE_MIN, PollWaiter::PAUSE_MAX);
@@ -396,7 +390,7 @@ impl WaitState {
                 Action::StepAside((now + REFRESH).min(self.deadline()))
             }
             _ if blocks_readers => Action::BlockReaders,
-            _ => self.after_refusal(),
+            _ => self.after_refusal(now),
         }
     }
 
@@ -414,15 +408,22 @@ impl WaitState {
         }
     }
 
-    fn after_refusal(&mut self) -> Action {
+    fn after_refusal(&mut self, now: BootTime) -> Action {
         if std::mem::take(&mut self.acquire.is_outside) {
             return Action::Enter(self.deadline());
         }
         match self.acquire.subscription {
-            Subscription::None => Action::Subscribe(self.deadline() + SUBSCRIBE_GRACE),
+            Subscription::None => self.subscribe_or_poll(now),
             _ if self.acquire.refused_turns >= REFUSED_TURNS_MAX => Action::Leave,
             _ => Action::Wait(self.deadline()),
         }
+    }
+
+    /// Begins no subscription that cannot end in time: once it is cancelled, its entry may block the last attempt.
+    fn subscribe_or_poll(&self, now: BootTime) -> Action {
+        let until = self.deadline() + SUBSCRIBE_GRACE;
+        // Most stores need two round trips or more. Attempts that are this slow need no pause between them.
+        if now + self.round_trip * 5 / 2 > until { Action::Attempt } else { Action::Subscribe(until) }
     }
 
     fn granted(&mut self, now: BootTime) -> Action {
@@ -614,10 +615,23 @@ mod tests {
     }
 
     #[test]
-    fn no_attempt_follows_a_subscription_that_ends_after_the_deadline() {
+    fn one_attempt_follows_a_subscription_that_ends_after_the_deadline() {
         let subscribing = (9_000, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
         for end in [Subscribed { is_blocked: true }, Done] {
-            expect(&mut attempting(Role::Lock, None), &[subscribing, (11_000, end, TimeOut)]);
+            for last in [(11_001, subscribing.1, TimeOut), (11_001, OUTAGE, Fail)] {
+                expect(&mut attempting(Role::Lock, None), &[subscribing, (11_000, end, Attempt), last]);
+            }
+        }
+    }
+
+    #[test]
+    fn on_a_slow_link_a_waiter_polls_only_if_it_cannot_subscribe_in_time() {
+        let held = refused(Blocker::Holder, Subscription::None);
+        let polling = [(8_000, held, Attempt), (9_400, held, Attempt), (10_800, held, TimeOut)];
+        for steps in [&[(7_500, held, Subscribe(at(11_000)))][..], &polling] {
+            let mut state = attempting(Role::Lock, None);
+            state.round_trip = Duration::from_millis(1_400);
+            expect(&mut state, steps);
         }
     }
 

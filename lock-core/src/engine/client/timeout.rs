@@ -21,7 +21,7 @@ impl LeaseClient {
     /// The timeout of a call whose answer is worthless after `latest`.
     pub(crate) fn call_timeout(&self, start: BootTime, limit: Duration, latest: BootTime) -> RequestTimeout {
         let latest = if self.0.is_timeout_given { latest.min(start + limit) } else { latest };
-        RequestTimeout { start, limit, latest }
+        RequestTimeout { start, limit, latest, slow_answers: 0 }
     }
 
     /// The future's output, or none when `until` came first. An inherited client does not poll it.
