@@ -9,8 +9,8 @@ use super::movable::blocks_majority;
 use super::nodes::{Answers, DECIDING_AWAITED, NAME, Nodes, STRAGGLERS, is_free};
 use super::view;
 use crate::{
-    AcquireRequest, Attempt, BackendError, Contention, Effect, ErrorKind, Grant, RenewAnswer, Renewal, Token,
-    TokenError,
+    AcquireRequest, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, RenewAnswer,
+    Renewal, Token, TokenError,
 };
 
 /// When a majority has issued tokens that do not agree, the others are awaited for this part of the time until then:
@@ -19,6 +19,8 @@ const OTHERS_AWAITED: u32 = 4;
 /// After a split vote, the deciding nodes are awaited for so many times as long as the majority took. They may be dead,
 /// and the votes of this attempt block everybody meanwhile.
 const SPLIT_AWAITED: u32 = 4;
+/// How long an owner that asks again for a longer ttl waits for the nodes that can grant all of it. They may be dead.
+const WHOLE_TTL_AWAITED: Duration = Duration::from_secs(1);
 /// The nodes are asked for a token of a time that is so far ahead of this client's clock, and mostly of theirs: they all
 /// issue the same one. So one round trip is enough, and a majority can tell the holder's token.
 const TOKEN_AHEAD: Duration = Duration::from_secs(1);
@@ -113,7 +115,9 @@ impl Election<'_> {
             };
             match choice {
                 Choice::Grant(token) => {
-                    if let Some(grant) = self.grant(token) {
+                    if let Some(end) = self.awaits_whole_ttl() {
+                        until = end.min(give_up);
+                    } else if let Some(grant) = self.grant(token) {
                         // These have missed the reopening of the quorum.
                         self.sealed().for_each(|node| nodes.look_after(node));
                         return Ok(Attempt::Granted(grant));
@@ -184,14 +188,28 @@ impl Election<'_> {
         }
     }
 
-    /// The grant, if its time is not over: counted as long as a majority keeps the name.
-    fn grant(&self, token: Token) -> Option<Grant> {
+    /// How long a majority keeps the name at least. A node counts for a shorter ttl while an earlier call to it is under way.
+    fn kept_by_majority(&self) -> Option<Duration> {
         let mine =
             self.votes.iter().zip(&self.kept_for).filter(|(vote, _)| matches!(vote, Vote::Mine { .. }));
         let mut kept_for: Vec<Duration> = mine.map(|(_, kept_for)| *kept_for).collect();
         kept_for.sort_unstable_by_key(|kept_for| std::cmp::Reverse(*kept_for));
-        let grant =
-            Grant { ttl: *kept_for.get(majority(self.votes.len()) - 1)?, ..Grant::of(self.request, token) };
+        kept_for.get(majority(self.votes.len()) - 1).copied()
+    }
+
+    /// Until when to wait for the remaining nodes, if they could complete a majority for the whole ttl.
+    fn awaits_whole_ttl(&self) -> Option<BootTime> {
+        if !self.votes.contains(&Vote::Awaited) {
+            return None;
+        }
+        let short = self.kept_by_majority().filter(|ttl| *ttl < self.request.store_ttl)?;
+        let end = self.request.sent_at + WHOLE_TTL_AWAITED.min(short / 2);
+        (self.nodes.context.now() < end).then_some(end)
+    }
+
+    /// The grant, if its time is not over: counted as long as a majority keeps the name.
+    fn grant(&self, token: Token) -> Option<Grant> {
+        let grant = Grant { ttl: self.kept_by_majority()?, ..Grant::of(self.request, token) };
         let until = self.nodes.until((grant.anchor, grant.ttl));
         if self.nodes.context.now() >= until {
             return None;

@@ -27,7 +27,7 @@ struct Node {
     is_slow: AtomicBool,
     /// Writes of fenced values wait while this is locked.
     writes: Mutex<()>,
-    next_renewal_takes: Mutex<Duration>,
+    next_call_takes: Mutex<Duration>,
 }
 
 #[async_trait]
@@ -36,10 +36,16 @@ impl LeaseBackend for Node {
         self.store.profile()
     }
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        self.store.acquire(request).await
+        let delay = std::mem::take(&mut *self.next_call_takes.lock().await);
+        // Only the reply is late, so that all nodes issue the same token.
+        let answer = self.store.acquire(request).await;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        answer
     }
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        let delay = std::mem::take(&mut *self.next_renewal_takes.lock().await);
+        let delay = std::mem::take(&mut *self.next_call_takes.lock().await);
         tokio::time::sleep(delay).await;
         self.store.renew(renewals).await
     }
@@ -98,7 +104,7 @@ async fn founded(watchdog: &Watchdog) -> [Arc<Node>; 3] {
             store: MemoryBackend::new(watchdog.context()),
             is_slow: false.into(),
             writes: Mutex::new(()),
-            next_renewal_takes: Mutex::default(),
+            next_call_takes: Mutex::default(),
         })
     };
     let nodes = [(); 3].map(node);
@@ -165,9 +171,23 @@ async fn a_longer_ttl_waits_for_a_majority_that_has_no_earlier_call_under_way() 
     }
     for (slow, delay, asked) in [(2, MAX_TTL, MAX_TTL / 2), (0, Duration::from_millis(100), MAX_TTL / 4 * 3)]
     {
-        *nodes[slow].next_renewal_takes.lock().await = delay;
+        *nodes[slow].next_call_takes.lock().await = delay;
         let answers = quorum.renew(&[Renewal::new(grant.claim(), asked, watchdog.context().now())]).await;
         assert!(matches!(answers[..], [Ok(RenewAnswer::Renewed { ttl, .. })] if ttl >= asked), "{answers:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_repeated_acquire_for_a_longer_ttl_gets_all_of_it() {
+    let watchdog = Watchdog::start().expect("threads");
+    let nodes = founded(&watchdog).await;
+    let quorum = connect(&nodes, MAX_TTL, &watchdog).await;
+    let (name, owner) = (LeaseName::new("job").expect("valid"), OwnerId::random());
+    for (slow, delay, asked) in [(2, MAX_TTL, MAX_TTL / 2), (0, Duration::from_millis(100), MAX_TTL)] {
+        *nodes[slow].next_call_takes.lock().await = delay;
+        let request = AcquireRequest::new(name.clone(), owner, asked, watchdog.context().now());
+        let answer = quorum.acquire(&request).await;
+        assert!(matches!(&answer, Ok(Attempt::Granted(grant)) if grant.ttl >= asked), "{answer:?}");
     }
 }
 
