@@ -56,8 +56,10 @@ fn assert_holders_were_met(outcome: &Outcome, faults: &[&str]) {
 
 /// Asynchronous replication: a failover may forget grants, and the fence has to refuse their holders.
 impl Store for RedisSentinels {
+    /// Without the Sentinel that leads the planned failovers. Clients that know it pause their writes for most of a ttl,
+    /// so a forgotten holder has nearly always stopped before its successor starts.
     fn url(&self) -> String {
-        RedisSentinels::url(self)
+        RedisSentinels::url(self).replace(&format!("{},", self.addrs()[0]), "")
     }
 
     fn names(&self) -> usize {
