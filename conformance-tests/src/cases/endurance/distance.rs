@@ -95,7 +95,7 @@ async fn short_wait_sees_a_release(site: &Site, link: &Link<'_>, holder: &LeaseC
             freed + attempt > wait,
             "expected a wait of {wait:?} to get a name that was free after {freed:?}, got a refusal"
         ),
-        answer => _ = answer?.complete().await?,
+        answer => answer?.complete().await?,
     }
     retire(&rival).await;
     Ok(())
