@@ -81,9 +81,11 @@ async fn a_distant_waiter_joins_in_time_for_its_last_attempt() {
     let held = grant(&rival, "n", TTL).await;
     // Loads the scripts.
     rival.waiter(&request("n", TTL)).await.expect("queued").leave().await;
+    let queue = || fixture.value(&key("n", 'q')).filter(|entries| entries.contains(';'));
+    assert_eq!(queue(), None);
     fixture.proxy.latency(Direction::ToClient, ROUND_TRIP, Duration::ZERO);
     let releasing = async {
-        tokio::time::sleep(ROUND_TRIP * 5 / 2).await;
+        until("the waiter joins", SOON, async || queue()).await;
         release(&rival, &held).await;
     };
     let (lease, ()) =
