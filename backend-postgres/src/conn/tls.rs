@@ -1,9 +1,9 @@
-//! TLS with a given certificate authority.
+//! TLS where sqlx's own does not suffice.
 //!
 //! sqlx always trusts the system's roots as well, and takes neither a verifier nor a stream. So where an authority or a
 //! server name is given, TLS is done here, and sqlx connects to it through a Unix socket that accepts one
 //! connection, from this process only. sqlx also has no TLS without choosing a crypto provider, so the package
-//! `leasehold-postgres-no-provider` does all its TLS here.
+//! `leasehold-postgres-no-provider` does all its TLS here. So does `verify-ca` on Unix, for which sqlx needs a default provider.
 
 use std::ffi::OsStr;
 use std::io;

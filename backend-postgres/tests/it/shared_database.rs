@@ -1,5 +1,7 @@
 //! Databases that leasehold shares with an application: its objects, its roles, its connection strings.
 
+use std::path::PathBuf;
+
 use leasehold_core::{AuditLog, BackendError, ErrorKind, LeaseBackend, Watchdog};
 use leasehold_postgres::{Host, Namespace, PostgresBackend, PostgresConfig, schema_sql};
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
@@ -71,32 +73,53 @@ async fn parameters_of_libpq_reach_the_server() {
     assert_eq!(server.sql("SELECT revoked_by FROM leasehold.leases"), "cron 77MB 10s");
 }
 
-/// The system trusts the server's authority here, as it does that of a hosted database.
+const PORT: &str = "LEASEHOLD_TEST_TLS_PORT";
+
+/// Runs `test` in a child process whose system trusts the server's authority, as it does that of a hosted database.
+fn run_with_system_trust(test: &str, pgsslrootcert: impl Fn(&Pki) -> Option<PathBuf>) {
+    let pki = Pki::new().expect("certificates");
+    let server = PostgresOptions::new().tls(&pki, &pki.server()).start().expect("a server");
+    let mut child = std::process::Command::new(std::env::current_exe().expect("this program"));
+    child.args(["--exact", test]).env(PORT, server.port().to_string()).env("SSL_CERT_FILE", pki.ca());
+    child.env_remove("PGSSLROOTCERT").envs(pgsslrootcert(&pki).map(|file| ("PGSSLROOTCERT", file)));
+    let ran = child.output().expect("it starts");
+    let said = String::from_utf8_lossy(&ran.stdout);
+    assert!(ran.status.success() && said.contains("1 passed"), "{said}");
+}
+
+/// Whether the child process accepts the server's certificate and logs in.
+fn connects(params: &[(&str, &str)]) -> bool {
+    let port = std::env::var(PORT).expect("set");
+    let all =
+        [("host", "localhost"), ("port", port.as_str()), ("user", "postgres"), ("connect_timeout", "10")];
+    let config = PostgresConfig::from_params(Vec::new(), None, None, all.iter().chain(params).copied());
+    let context = Watchdog::global().expect("threads").context();
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let connected = runtime.block_on(PostgresBackend::connect(config.expect("legal"), context));
+    connected.inspect_err(|error| assert!(error.message().contains("certificate"), "{error}")).is_ok()
+}
+
+#[test]
+fn verify_ca_trusts_the_system_and_ignores_the_name() {
+    if std::env::var_os(PORT).is_none() {
+        return run_with_system_trust(
+            "shared_database::verify_ca_trusts_the_system_and_ignores_the_name",
+            |_| None,
+        );
+    }
+    assert!(connects(&[("sslmode", "verify-ca")]));
+    assert!(connects(&[("sslmode", "verify-ca"), ("tls_server_name", "other.example")]));
+    assert!(!connects(&[("sslmode", "verify-full"), ("tls_server_name", "other.example")]));
+}
+
 #[test]
 fn a_given_authority_is_checked_and_replaces_the_systems() {
     const TEST: &str = "shared_database::a_given_authority_is_checked_and_replaces_the_systems";
-    const PORT: &str = "LEASEHOLD_TEST_TLS_PORT";
-    let Ok(port) = std::env::var(PORT) else {
-        let pki = Pki::new().expect("certificates");
-        let server = PostgresOptions::new().tls(&pki, &pki.server()).start().expect("a server");
-        let mut child = std::process::Command::new(std::env::current_exe().expect("this program"));
-        child.args(["--exact", TEST]).env(PORT, server.port().to_string());
-        child.env("SSL_CERT_FILE", pki.ca()).env("PGSSLROOTCERT", pki.foreign_ca());
-        let ran = child.output().expect("it starts");
-        let said = String::from_utf8_lossy(&ran.stdout);
-        return assert!(ran.status.success() && said.contains("1 passed"), "{said}");
-    };
+    if std::env::var_os(PORT).is_none() {
+        return run_with_system_trust(TEST, |pki| Some(pki.foreign_ca()));
+    }
     let [right, wrong] = ["SSL_CERT_FILE", "PGSSLROOTCERT"].map(|name| std::env::var(name).expect("set"));
     let (right, wrong) = (right.as_str(), wrong.as_str());
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let connects = |params: &[(&str, &str)]| {
-        let all =
-            [("host", "localhost"), ("port", port.as_str()), ("user", "postgres"), ("connect_timeout", "10")];
-        let config = PostgresConfig::from_params(Vec::new(), None, None, all.iter().chain(params).copied());
-        let context = Watchdog::global().expect("threads").context();
-        let connected = runtime.block_on(PostgresBackend::connect(config.expect("legal"), context));
-        connected.inspect_err(|error| assert!(error.message().contains("certificate"), "{error}")).is_ok()
-    };
     assert!(connects(&[("sslrootcert", "system")]));
     assert!(!connects(&[("sslmode", "require")]), "PGSSLROOTCERT counts");
     for mode in ["prefer", "require", "verify-ca", "verify-full"] {
