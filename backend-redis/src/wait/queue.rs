@@ -30,7 +30,7 @@ const DISTANT: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct Queue {
     backend: RedisBackend,
-    listening: Mutex<Listening>,
+    listening: Arc<Mutex<Listening>>,
     has_joined: AtomicBool,
 }
 
@@ -44,7 +44,7 @@ struct Listening {
 
 impl Queue {
     pub(super) fn new(backend: RedisBackend, store: Arc<Store>) -> Self {
-        let listening = Mutex::new(Listening { store, channel: None });
+        let listening = Arc::new(Mutex::new(Listening { store, channel: None }));
         Queue { backend, listening, has_joined: AtomicBool::new(false) }
     }
 
@@ -69,10 +69,16 @@ impl Queue {
         }
     }
 
-    fn keep(&self, store: &Arc<Store>, subscription: Subscription) {
-        let mut listening = self.listening.lock();
-        if Arc::ptr_eq(&listening.store, store) {
-            listening.channel = Some(subscription);
+    /// Subscribes to the name's channel for as long as the waiter stays on `store`. `None` if that fails.
+    fn listen(&self, store: Arc<Store>, channel: String) -> impl Future<Output = Option<()>> + use<> {
+        let listening = Arc::clone(&self.listening);
+        async move {
+            let subscription = store.hub.watch_topics::<Subscriber>(&store, vec![channel]).await.ok()?;
+            let mut listening = listening.lock();
+            if Arc::ptr_eq(&listening.store, &store) && listening.channel.is_none() {
+                listening.channel = Some(subscription);
+            }
+            Some(())
         }
     }
 }
@@ -85,18 +91,20 @@ impl WaitQueue for Queue {
         let was_subscribed = store.hub.is_subscribed(&channel);
         let (sent_at, is_new) = (store.context.now(), !self.has_joined.swap(true, Ordering::Relaxed));
         let (left, needs_channel) = self.refresh(claim, ttl).await?;
-        // A distant waiter makes its attempt first, and subscribes with the next refresh.
-        let is_deferred = is_new && store.context.now().since(sent_at) >= DISTANT;
-        if !needs_channel || is_deferred || self.listening.lock().channel.is_some() {
+        if !needs_channel || self.listening.lock().channel.is_some() {
             return Ok(left);
         }
         let has_missed_nothing = was_subscribed && store.hub.is_subscribed(&channel);
-        // A stalled subscription must not let the entry expire. The next refresh finds a free name or tries again.
-        let subscribing = store.hub.watch_topics::<Subscriber>(&store, vec![channel]);
-        let Some(Ok(subscription)) = store.context.timeout(ttl / 6, subscribing).await else {
+        let subscribing = self.listen(Arc::clone(&store), channel);
+        if is_new && store.context.now().since(sent_at) >= DISTANT {
+            // It runs beside the attempt that follows a join. The next refresh finds a release between the two.
+            store.context.io().spawn(subscribing);
             return Ok(left);
-        };
-        self.keep(&store, subscription);
+        }
+        // A stalled subscription must not let the entry expire. The next refresh finds a free name or tries again.
+        if store.context.timeout(ttl / 6, subscribing).await.flatten().is_none() {
+            return Ok(left);
+        }
         if has_missed_nothing { Ok(left) } else { Ok(self.refresh(claim, ttl).await?.0) }
     }
 

@@ -7,6 +7,7 @@ use leasehold_core::{
     AcquireRequest, Attempt, Contention, ForceRelease, LeaseAdmin as _, LeaseBackend, Waiter, queue_ticket,
 };
 use leasehold_redis::RedisBackend;
+use leasehold_testkit::proxy::Direction;
 use leasehold_testkit::redis::{Connection, RedisServer};
 use tokio::time::timeout;
 
@@ -108,6 +109,22 @@ async fn a_waiter_behind_a_client_without_an_inbox_hears_its_release() {
         assert_eq!(server.must(["PUBLISH", &key("n", 'c'), &queue_ticket(&wanted.owner)]).integer(), Some(1));
         assert!(is_notified(&mut waiter).await);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_distant_waiter_hears_such_a_release_before_its_first_refresh() {
+    let fixture = Fixture::new().await;
+    let (server, channel) = (&fixture.server, key("n", 'c'));
+    grant(&fixture.backend, "n", LONG).await;
+    fixture.proxy.latency(Direction::ToClient, Duration::from_millis(300), Duration::ZERO);
+    // A waiter that is not polled refreshes nothing.
+    let (wanted, mut waiter) = join(&fixture.backend, TTL).await;
+    until("it subscribes", SOON, async || (listeners(server, &channel) == 1).then_some(())).await;
+    // The name stays held, so only the message can end the wait.
+    server.must(["PUBLISH", &channel, &queue_ticket(&wanted.owner)]);
+    assert!(is_notified(&mut waiter).await);
+    drop(waiter);
+    until("it unsubscribes", SOON, async || (listeners(server, &channel) == 0).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
