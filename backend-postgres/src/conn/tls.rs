@@ -22,6 +22,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName}
 
 use crate::config::PARAMS;
 use crate::conn::connector::InUse;
+use crate::error::NO_AUTHORITY;
 use crate::sys::{HAS_UNIX_SOCKETS, RelayListener};
 use crate::{Host, PostgresConfig, SslMode};
 
@@ -96,8 +97,7 @@ impl<'a> Tunnel<'a> {
             (None, SslMode::Prefer | SslMode::Require) => Some(Verifier::insecure(provider)),
             (ca, mode) => Verifier::like_libpq(provider, ca, mode == SslMode::VerifyFull),
         };
-        let verifier =
-            verifier.ok_or_else(|| sqlx::Error::Tls("no certificate authority is trusted".into()))?;
+        let verifier = verifier.ok_or_else(|| sqlx::Error::Tls(NO_AUTHORITY.into()))?;
         let builder = verifier.into_builder().map_err(unusable)?;
         let tls = &self.config.tls;
         let cert = tls.cert.clone().or_else(|| variable("PGSSLCERT"));
@@ -171,6 +171,17 @@ async fn relay<T, F: Future<Output = Result<T, sqlx::Error>>>(
 #[cfg(all(test, unix))]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_empty_list_of_authorities_is_named_as_the_cause() {
+        let config =
+            PostgresConfig::from_params(vec![Host::named("localhost", 1)], None, None, [("user", "u")])
+                .expect("legal");
+        let ca = Some("/dev/null".into());
+        let tunnel = Tunnel { config: &config, host: "localhost", port: 1, mode: SslMode::VerifyCa, ca };
+        let error = crate::error::connecting("connect", true, tunnel.client_config().expect_err("no root"));
+        assert!(error.message().contains("no certificate authority"), "{error}");
+    }
 
     #[tokio::test]
     async fn the_relays_socket_cannot_be_taken_over_during_the_login() {
