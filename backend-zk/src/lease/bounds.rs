@@ -46,6 +46,10 @@ async fn check(store: &Weak<Store>, link: &Link, endpoint: &str) {
             }
             continue;
         };
+        // Only a shorter answer reveals the limit. A longer session may have been opened meanwhile, and was verified then.
+        if given >= timeout {
+            return;
+        }
         let Some(store) = store.upgrade() else { return };
         for session in store.pool.sessions() {
             if session.keeps_names() && session.timeout > given && session.shorten(given) {

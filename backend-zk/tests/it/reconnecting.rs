@@ -2,6 +2,7 @@
 
 use leasehold_core::{ErrorKind, RenewAnswer};
 use leasehold_testkit::Scratch;
+use leasehold_testkit::proxy::{Action, When};
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::ZkConfig;
 use zookeeper_client::{Acl, AuthId, Permission};
@@ -15,6 +16,27 @@ async fn a_connection_closed_while_idle_fails_no_renewal() {
     assert!(fixture.proxy.cut() > 0);
     until("it reconnects unasked", TTL, async || (fixture.proxy.connections() > 0).then_some(())).await;
     assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_longer_session_opened_just_after_a_reconnect_is_kept() {
+    let fixture = Fixture::with(ZkOptions::new(), |config| config.op_timeout = TTL / 3).await;
+    let (operator, shorter) = (fixture.operator().await, TTL / 2);
+    grant(&fixture.backend, "short", shorter).await;
+
+    // After a reconnect, the client probes the server's limit: a connect request with this timeout and session id 0.
+    let timeout = i32::try_from(shorter.as_millis()).expect("seconds").to_be_bytes();
+    let probe =
+        fixture.proxy.once(When::request().containing([&timeout[..], &[0; 8]].concat()), Action::Hold);
+    assert!(fixture.proxy.cut() > 0);
+    probe.wait_hits(1, TTL);
+    let held = grant(&fixture.backend, "long", TTL).await;
+    let nodes = operator.children(&dir("long")).await;
+    probe.release();
+    until("the probe ends", TTL, async || (fixture.proxy.connections() == 2).then_some(())).await;
+
+    assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }));
+    assert_eq!(operator.children(&dir("long")).await, nodes, "the lease moved to another session");
 }
 
 #[tokio::test(flavor = "multi_thread")]
