@@ -208,11 +208,11 @@ impl Pool {
         }
     }
 
-    /// The longest timeout of the sessions that keep names.
+    /// The longest timeout of the sessions that keep names. A retired one counts: its leases rely on it until they have moved.
     pub(crate) fn longest_timeout(&self) -> Option<Duration> {
         let sessions = self.sessions().into_iter();
         sessions
-            .filter(|session| session.keeps_names() && session.is_kept())
+            .filter(|session| session.keeps_names() && !session.is_over())
             .map(|session| session.timeout)
             .max()
     }

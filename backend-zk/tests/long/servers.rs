@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{LostCause, RenewAnswer, Watchdog};
+use leasehold_core::{Grant, LostCause, RenewAnswer, Watchdog};
+use leasehold_testkit::proxy::{Action, Ending, When};
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::ZkBackend;
 
@@ -38,7 +39,37 @@ async fn a_lease_is_lost_when_a_server_shortens_its_session() {
     let long = grant(&holder.backend, "long", Duration::from_secs(40)).await;
     let short = grant(&holder.backend, "short", Duration::from_secs(25)).await;
     server.restart_with("maxSessionTimeout=25000").expect("it starts again");
-    let lost = async || match try_renew(&holder.backend, &long).await {
+    is_lost_to_the_limit(&holder.backend, &long).await;
+    let renewed = async || try_renew(&holder.backend, &short).await.ok();
+    anchor(&until("a renewal", Duration::from_secs(10), renewed).await.0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lease_is_lost_when_a_server_shortens_its_retired_session() {
+    let mut fixture = Fixture::new().await;
+    let held = grant(&fixture.backend, "n", Duration::from_secs(40)).await;
+    let id = fixture.backend.sessions()[0].id().0.to_be_bytes();
+
+    // A connect request has the timeout and then the session id. The session cannot resume, so it is retired, and its
+    // lease finds no new one.
+    let timeout = 40_000_i32.to_be_bytes();
+    let fail =
+        |bytes: &[u8]| fixture.proxy.always(When::request().containing(bytes), Action::Lose(Ending::Reset));
+    let (opening, resuming) = (fail(&[&timeout[..], &[0; 8]].concat()), fail(&timeout));
+    assert!(fixture.proxy.cut() > 0);
+    opening.wait_hits(1, TTL);
+
+    fixture.server.restart_with("maxSessionTimeout=25000").expect("it starts again");
+    // The server shortens the session when it resumes, after the client's backoff.
+    let resumed = fixture.proxy.once(When::request().containing(id), Action::Delay(Duration::ZERO));
+    opening.cancel();
+    resuming.cancel();
+    resumed.wait_hits(1, TTL);
+    is_lost_to_the_limit(&fixture.backend, &held).await;
+}
+
+async fn is_lost_to_the_limit(backend: &ZkBackend, held: &Grant) {
+    let lost = async || match try_renew(backend, held).await {
         Ok(RenewAnswer::Lost(cause)) => Some(cause),
         _ => None,
     };
@@ -47,6 +78,4 @@ async fn a_lease_is_lost_when_a_server_shortens_its_session() {
         matches!(&cause, LostCause::StoreForgot { detail } if detail.contains("maxSessionTimeout")),
         "{cause:?}"
     );
-    let renewed = async || try_renew(&holder.backend, &short).await.ok();
-    anchor(&until("a renewal", Duration::from_secs(10), renewed).await.0);
 }
