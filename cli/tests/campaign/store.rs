@@ -34,6 +34,11 @@ pub(crate) trait Store: Sync {
         false
     }
 
+    /// Whether `fault` ends read locks, although other leases survive it.
+    fn ends_read_locks(&self, _fault: &StoreFault) -> bool {
+        false
+    }
+
     /// Does to the store what its campaign is about, in a thread of its own, until [`Campaign::is_over`], and
     /// calls [`Campaign::has_seen_enough`] once: the campaign ends when there were grants enough, too.
     fn disturb(&self, campaign: &Campaign<'_>) {

@@ -113,9 +113,15 @@ fn evidence(campaign: &Campaign<'_>, outcome: &Outcome, log: &str, found: &[Stri
 /// Every round ended as its fault allows, or the machine stood still, seldom.
 fn judge_endings(campaign: &Campaign<'_>, outcome: &Outcome) {
     let mut excused = Excused { lost: 0, late: 0 };
+    let mut for_readers = outcome.store_faults.clone();
+    for fault in &mut for_readers {
+        fault.ends_leases |= campaign.store.ends_read_locks(fault);
+    }
     for round in &outcome.rounds {
         let grant = outcome.grants.iter().find(|grant| grant.id == round.id);
-        let Some(wrong) = judge::wrong_ending(round, grant, &outcome.store_faults) else { continue };
+        let is_reader = grant.is_some_and(|grant| grant.is_reader);
+        let faults = if is_reader { &for_readers } else { &outcome.store_faults };
+        let Some(wrong) = judge::wrong_ending(round, grant, faults) else { continue };
         let excuse = match &wrong {
             Wrong::Late(late) => stood_still_meanwhile(campaign, *late).inspect(|_| excused.late += 1),
             Wrong::Lost(_) => stall_near(campaign, round, grant).inspect(|_| excused.lost += 1),
@@ -124,7 +130,7 @@ fn judge_endings(campaign: &Campaign<'_>, outcome: &Outcome) {
         match excuse {
             Some(stall) => println!("  the machine stood still for {stall:.1?}: {wrong}"),
             None => {
-                let (seed, faults) = (campaign.seed, &outcome.store_faults);
+                let seed = campaign.seed;
                 let said = campaign.scratch.read(format!("err-{}", round.id));
                 panic!("seed {seed}: {wrong}\n{round:?}\n{grant:?}\n{faults:#?}\n{said}");
             }

@@ -7,11 +7,13 @@ use leasehold_testkit::etcd::{EtcdCluster, EtcdOptions, EtcdServer};
 use leasehold_testkit::{Port, eventually};
 
 use super::Damage::{self, Deleted, Full, Maintained, Restarted, RolledBack, Wiped};
-use super::{ELECTED_WITHIN, Setup, hosts};
+use super::{ELECTED_WITHIN, Expected, Setup, hosts};
 
 impl Setup for EtcdCluster {
     const HAS_MAJORITY: bool = true;
     const REFUSES_A_TWIN: bool = true;
+    /// A reader's renewal is a write, unlike a keep-alive.
+    const READER_WHEN_FULL: Expected = Expected::Lost;
     const DAMAGES: &[Damage] = &[Restarted, Wiped, RolledBack, Deleted, Maintained, Full];
 
     fn launch() -> Self {

@@ -31,6 +31,8 @@ pub(crate) trait Setup: Sync + Sized {
     const HAS_MAJORITY: bool;
     /// Whether a client that is connected refuses a stale cluster at the same addresses.
     const REFUSES_A_TWIN: bool = false;
+    /// What [`Damage::Full`] does to a read lock.
+    const READER_WHEN_FULL: Expected = Expected::Kept;
     /// What [`Setup::damage`] can do.
     const DAMAGES: &[Damage];
 

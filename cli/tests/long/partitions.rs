@@ -102,6 +102,10 @@ impl<S: Setup> Store for Partitioned<'_, S> {
         true
     }
 
+    fn ends_read_locks(&self, fault: &StoreFault) -> bool {
+        fault.what == Fault::Servers(Damage::Full).name() && S::READER_WHEN_FULL == Expected::Lost
+    }
+
     fn disturb(&self, campaign: &Campaign<'_>) {
         let all = Fault::mixed::<S>();
         campaign.sabotage(&all, &all, (180, 250), |what, rng| self.carry_out(what, campaign, rng));

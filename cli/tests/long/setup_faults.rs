@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold::{AcquireError, Lease, LeaseClient, Settings, Token, TryAcquire, Wait, Watchdog, connect};
+use leasehold::{
+    AcquireError, Lease, LeaseClient, Mode, Settings, Token, TryAcquire, Wait, Watchdog, connect,
+};
 use leasehold_conformance::fixtures::{name, until};
 use leasehold_testkit::needs;
 use leasehold_testkit::network::{Network, Packets};
@@ -64,9 +66,20 @@ struct Scene {
 }
 
 impl Scene {
-    async fn set(url: &str, watchdog: &Watchdog, fault: Fault) -> Self {
+    async fn set(url: &str, watchdog: &Watchdog, fault: Fault, mode: Mode) -> Self {
         let (holder, rival) = (client(url, watchdog).await, client(url, watchdog).await);
-        let lease = Arc::new(acquire(&holder).await);
+        let lease = Arc::new(if mode == Mode::Shared {
+            holder
+                .lock(NAME)
+                .settings(settings())
+                .shared()
+                .wait(PATIENCE)
+                .acquire()
+                .await
+                .expect("a free name")
+        } else {
+            acquire(&holder).await
+        });
         let refused = async || rival.try_acquire(&name(NAME), &settings()).await.ok();
         assert!(!matches!(until("an answer", PATIENCE, refused).await.0, TryAcquire::Granted(_)));
         let first = Arc::downgrade(&lease);
@@ -117,7 +130,11 @@ async fn newcomer_is_granted(url: &str, watchdog: &Watchdog) -> bool {
     matches!(timeout(Duration::from_secs(1), granted).await, Ok(Some(TryAcquire::Granted(_))))
 }
 
-fn once<S: Setup>(fault: Fault, network: &Network) {
+fn once<S: Setup>(fault: Fault, mode: Mode, network: &Network) {
+    let expected = match (fault, mode) {
+        (Fault::Servers(Damage::Full), Mode::Shared) => S::READER_WHEN_FULL,
+        _ => fault.expected(),
+    };
     let (setup, runtime, watchdog) =
         (S::launch(), Runtime::new().expect("threads"), Watchdog::start().expect("threads"));
     let url = setup.url();
@@ -129,10 +146,10 @@ fn once<S: Setup>(fault: Fault, network: &Network) {
         setup.checkpoint();
         std::thread::sleep(COPY_AGE);
     }
-    let scene = runtime.block_on(Scene::set(&url, &watchdog, fault));
+    let scene = runtime.block_on(Scene::set(&url, &watchdog, fault, mode));
     let hit = fault.strike(&setup, network, || {
         std::thread::sleep(LASTING);
-        if matches!(fault.expected(), Expected::Kept | Expected::Lost) {
+        if matches!(expected, Expected::Kept | Expected::Lost) {
             assert!(
                 !runtime.block_on(newcomer_is_granted(&url, &watchdog)),
                 "the danger: the store is out of order"
@@ -140,7 +157,7 @@ fn once<S: Setup>(fault: Fault, network: &Network) {
         }
     });
     assert_ne!(hit, Some(0), "the danger: packets were hit");
-    runtime.block_on(scene.judge(fault.expected()));
+    runtime.block_on(scene.judge(expected));
 }
 
 /// The addresses lead to a stale twin from now on. The holder is told. Its client then refuses the twin, or takes it for a store
@@ -190,6 +207,26 @@ async fn a_wiped_ensemble_needs_a_new_epoch() {
     assert!(token_of_a_new_client().await > before);
 }
 
+#[cfg(feature = "etcd")]
+#[test]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+fn a_full_etcd_ends_a_read_lock() {
+    needs!(Root);
+    Network::private(|network| {
+        once::<leasehold_testkit::etcd::EtcdCluster>(Fault::Servers(Damage::Full), Mode::Shared, network)
+    });
+}
+
+#[cfg(feature = "redis")]
+#[test]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+fn a_full_redis_keeps_a_read_lock() {
+    needs!(Root);
+    Network::private(|network| {
+        once::<leasehold_testkit::redis::RedisSentinels>(Fault::Servers(Damage::Full), Mode::Shared, network)
+    });
+}
+
 /// A module with a test for each fault of the network, and for each damage that is named.
 macro_rules! faults {
     ($module:ident: $setup:ty, $($test:ident: $damage:ident),+) => {
@@ -209,7 +246,7 @@ macro_rules! faults {
         }
     };
     (@once $setup:ty, $test:ident, $fault:expr) => {
-        faults!(@test $test, |network| once::<$setup>($fault, network));
+        faults!(@test $test, |network| once::<$setup>($fault, Mode::Exclusive, network));
     };
     (@test $test:ident, $closure:expr) => {
         #[test]
