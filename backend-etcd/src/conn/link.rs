@@ -50,6 +50,7 @@ use crate::conn::members::{Conn, HUNG_AFTER, Members};
 use crate::error::{
     Does, ERRORS, Failure, OrError, cut_off, is_away, is_stale_login, native, other_cluster, stopped,
 };
+use crate::lease::renew;
 
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
 pub(crate) const KEYS_MAX: usize = 128;
@@ -277,7 +278,18 @@ impl Link {
         let answer = call.at_most(call.deadline()).task(asking).await;
         match answer.map_err(|expired| expired.error(ERRORS, call.op(), does.common()))? {
             Err(Failure::Error(error)) => Err(error.without_secret(self.config.password.as_ref()).into()),
-            answer => answer,
+            answer => {
+                self.report_answer(call.op());
+                answer
+            }
+        }
+    }
+
+    /// Restarts a renewal's timeout, however quick the answer was. That timeout is a fraction of the TTL, and a reader's five
+    /// requests can exceed it although none is slow. A retry would begin with the first one again.
+    pub(crate) fn report_answer(&self, op: &'static str) {
+        if op == renew::OP {
+            self.context.restart_timeouts(self.now());
         }
     }
 

@@ -45,7 +45,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use crate::conn::link::{Headed, KEYS_MAX, Link, finish};
 use crate::conn::members::HUNG_AFTER;
 use crate::error::{Does, ERRORS, Failure, OrError, timed_out};
-use crate::lease::proxy;
+use crate::lease::{proxy, renew};
 
 /// One etcd lease, and who is on it.
 #[derive(Debug)]
@@ -232,7 +232,8 @@ impl Chunk {
         let asked = link.now();
         let (chunk, way) = (Arc::clone(self), Arc::clone(link));
         let (op, deadline) = (call.op(), call.first_deadline());
-        link.on_io(op, async move { chunk.exchange(&way, asked, way.until(op, deadline)).await }).await?
+        let exchange = async move { chunk.exchange(&way, asked, way.until(op, deadline)).await };
+        link.on_io(op, exchange).await?.inspect(|_| link.report_answer(op))
     }
 
     /// The keep-alive of [`Chunk::keep_alive`], for whoever asked at `asked`.
@@ -287,14 +288,19 @@ impl Chunk {
                 return Ok(self.kept(sent, &answer));
             }
         }
-        // A new stream takes two round trips.
-        let opened_by = link.now() + (round_trip * 3).min(link.config.op_timeout * 2);
+        // A new stream takes two round trips, and the link may have slowed since its fastest one. An acquire does not wait for
+        // that, because it can create another etcd lease.
+        let slowed = if op == renew::OP { link.members.pace.allowance() * 2 } else { Duration::ZERO };
+        let opened_by = link.now() + (round_trip * 3).max(slowed).min(link.config.op_timeout * 2);
         let call = link.until(op, call.first_deadline().max(opened_by));
         let opening = link.ask(Does::Read, call, |conn| {
             let (mut leases, id, conn) = (conn.client.lease_client(), self.id, Arc::clone(conn));
             async move {
+                let began = link.now();
                 let (keeper, answers) = leases.keep_alive(id).await?;
                 conn.answered(link.now());
+                // If the second round trip comes too late, this is all that tells the retry of a slow link.
+                link.members.pace.answered(began, link.now());
                 let mut stream = Stream { keeper, answers, conn: conn.id, _closer: None };
                 // The client hides the header of the first answer.
                 let sent = link.now();
@@ -416,7 +422,7 @@ impl Pool {
         let (op, deadline) = (call.op(), call.first_deadline());
         let joining =
             async move { join_later(&class, &way, ttl_s, fresh, &probe, way.until(op, deadline)).await };
-        link.on_io(op, joining).await?
+        link.on_io(op, joining).await?.inspect(|_| link.report_answer(op))
     }
 
     /// Forgets what has run out, and closes the streams of what nobody is on. Returns when to look again, if ever.

@@ -16,3 +16,4 @@ mod reader_traffic;
 mod readers;
 mod resending;
 mod secrets;
+mod slowdown;

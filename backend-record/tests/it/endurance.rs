@@ -197,6 +197,7 @@ mod one_by_one {
     pass!(1:
         jitter_causes_no_safety_failure,
         slow_store_keeps_its_holder,
+        renewals_outlast_a_slowdown,
         many_readers_are_kept,
         many_permits_are_kept,
         many_leases_are_kept,

@@ -32,6 +32,8 @@ pub const CASES: &[Case] = cases! {
         => traffic::distant_readers_outlast_traffic;
     "endurance/distant_permits_outlast_traffic" needs [Need::Fenced] proven_by []
         => traffic::distant_permits_outlast_traffic;
+    "endurance/renewals_outlast_a_slowdown" needs [Need::READERS] proven_by []
+        => distance::renewals_outlast_a_slowdown;
     "endurance/single_use_names_leave_nothing" needs [Need::Admin, Need::SIZE] proven_by []
         => growth::single_use_names_leave_nothing;
     "endurance/denials_end_nobody" needs [Need::DENIAL] proven_by []

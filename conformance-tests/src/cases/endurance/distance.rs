@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use leasehold_core::{LeaseClient, LeaseName};
+use leasehold_core::{LeaseClient, LeaseName, Settings};
 
 use super::HOLD;
 use crate::case::{check, in_time};
@@ -99,6 +99,31 @@ async fn short_wait_sees_a_release(site: &Site, link: &Link<'_>, holder: &LeaseC
     }
     retire(&rival).await;
     Ok(())
+}
+
+/// A renewal's timeout covers each of its requests, also if none is slow by itself. Otherwise a renewal of four requests would
+/// never finish on a link that has slowed down a little.
+pub(crate) async fn renewals_outlast_a_slowdown(bench: Bench) -> Result<(), Failed> {
+    const ROUND_TRIP: Duration = Duration::from_millis(60);
+    const TIMEOUT: Duration = Duration::from_millis(200);
+    Site::run(bench, async |site| {
+        let link = site.link(Duration::ZERO).await?;
+        let settings = Settings::new().renew_every(Duration::from_secs(2)).attempt_timeout(TIMEOUT);
+        // Two clients, because the leases of one are renewed together.
+        let (writer, reader) = (link.client().await?, link.client().await?);
+        let lock = |client: &LeaseClient| client.lock(site.name()).settings(settings.clone()).wait(HOLD);
+        let leases = [lock(&writer).acquire().await?, lock(&reader).shared().acquire().await?];
+        link.set_round_trip(ROUND_TRIP).await?;
+        for (lease, before) in leases.each_ref().map(|lease| (lease, lease.valid_until())) {
+            site.renewed(lease, before).await?;
+        }
+        for lease in leases {
+            lease.complete().await?;
+        }
+        tokio::join!(retire(&writer), retire(&reader));
+        Ok(())
+    })
+    .await
 }
 
 /// If a third of the replies are 80 ms late, the ordinary suite reports no safety failure.
