@@ -219,14 +219,18 @@ impl<'a> Campaign<'a> {
         self.store_faults.lock().expect("nobody panics with it").push(fault);
     }
 
+    fn grants_so_far(&self) -> Vec<judge::Grant> {
+        let log = self.scratch.read("log");
+        // A job may be writing the last line.
+        judge::grants(&log[..log.rfind('\n').unwrap_or(0)])
+    }
+
     /// Whether rounds have waited and shared as often as the verdict demands. That is chance, so a campaign goes on until then.
     fn has_enough_contention(&self) -> bool {
         if self.was_contended.load(Ordering::Acquire) {
             return true;
         }
-        let log = self.scratch.read("log");
-        // A job may be writing the last line.
-        let grants = judge::grants(&log[..log.rfind('\n').unwrap_or(0)]);
+        let grants = self.grants_so_far();
         let rounds = self.done.lock().expect("no contender panics with it");
         let is_enough = judge::contended(&grants, &rounds) >= self.size.contended()
             && modes::Sharing::of(&grants, &rounds).covers(self.store.modes());

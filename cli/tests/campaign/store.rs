@@ -6,6 +6,7 @@ use fastrand::Rng;
 use leasehold_testkit::boot_now;
 
 use super::faults::Fault;
+use super::judge::Grant;
 use super::{Campaign, Mode, Outcome, TTL};
 
 /// The store of a campaign. A new one is a file `tests/long/rounds_<store>.rs`: this trait, and one
@@ -56,6 +57,8 @@ pub(crate) trait Store: Sync {
 
 /// How long one look at the clock takes a pause.
 const STEP: Duration = Duration::from_millis(10);
+/// How often a fault is done in a row while it meets no holder.
+const STRIKES_MAX: usize = 4;
 
 impl Campaign<'_> {
     /// For [`Store::disturb`]: one thing after another, with pauses of `pause` percent of the ttl, in which there are grants
@@ -77,16 +80,30 @@ impl Campaign<'_> {
             let mut block = block.to_vec();
             rng.shuffle(&mut block);
             for what in block {
-                let until = boot_now() + TTL * rng.u32(pause.0..=pause.1) / 100;
-                while boot_now() < until {
-                    if self.is_over() {
-                        return;
+                for _ in 0..STRIKES_MAX {
+                    let until = boot_now() + TTL * rng.u32(pause.0..=pause.1) / 100;
+                    while boot_now() < until {
+                        if self.is_over() {
+                            return;
+                        }
+                        std::thread::sleep(STEP);
                     }
-                    std::thread::sleep(STEP);
+                    let fault = carry_out(what, &mut rng);
+                    self.note(fault);
+                    // Every name can be idle at a fault, and the last block is its last chance to meet a holder.
+                    if self.is_short() || n + 1 != blocks || self.has_met_a_holder(fault.what) {
+                        break;
+                    }
                 }
-                self.note(carry_out(what, &mut rng));
             }
         }
+    }
+
+    /// Whether any fault that is called `what` began during a job.
+    fn has_met_a_holder(&self, what: &str) -> bool {
+        let grants = self.grants_so_far();
+        let faults = self.store_faults.lock().expect("nobody panics with it");
+        faults.iter().any(|fault| fault.what == what && grants.iter().any(|grant| fault.meets(grant)))
     }
 }
 
@@ -120,6 +137,11 @@ impl StoreFault {
     /// its new connection.
     pub(crate) fn is_too_long(from: Duration, to: Duration) -> bool {
         to.saturating_sub(from) > TTL * 2 / 3 - TTL / 6 - TTL / 10 - TTL / 6
+    }
+
+    /// Whether it began during the job. The last sign of life of a job that it ended may lie within the fault.
+    fn meets(&self, grant: &Grant) -> bool {
+        grant.begun <= self.from && self.from <= grant.last
     }
 
     /// When it was over for a program that was started then: a later one has no connection in backoff.
@@ -175,8 +197,7 @@ impl Meetings {
             // What a fault of its own did to a round says nothing of the store's.
             let round = outcome.rounds.iter().find(|round| round.id == grant.id);
             let code = round.filter(|round| round.fault == Fault::None).map(|round| round.ended.code);
-            // The last sign of life of a job that a fault ended may lie within the fault.
-            for fault in faults.iter().filter(|fault| grant.begun <= fault.from && fault.from <= grant.last) {
+            for fault in faults.iter().filter(|fault| fault.meets(grant)) {
                 seen.met += 1;
                 seen.lost += usize::from(code == Some(76));
                 seen.lived += usize::from(code == Some(0) && fault.to < grant.last);
