@@ -113,14 +113,10 @@ fn evidence(campaign: &Campaign<'_>, outcome: &Outcome, log: &str, found: &[Stri
 /// Every round ended as its fault allows, or the machine stood still, seldom.
 fn judge_endings(campaign: &Campaign<'_>, outcome: &Outcome) {
     let mut excused = Excused { lost: 0, late: 0 };
-    let mut for_readers = outcome.store_faults.clone();
-    for fault in &mut for_readers {
-        fault.ends_leases |= campaign.store.ends_read_locks(fault);
-    }
     for round in &outcome.rounds {
         let grant = outcome.grants.iter().find(|grant| grant.id == round.id);
         let is_reader = grant.is_some_and(|grant| grant.is_reader);
-        let faults = if is_reader { &for_readers } else { &outcome.store_faults };
+        let faults = &as_felt_by(is_reader, &outcome.store_faults, |it| campaign.store.ends_read_locks(it));
         let Some(wrong) = judge::wrong_ending(round, grant, faults) else { continue };
         let excuse = match &wrong {
             Wrong::Late(late) => stood_still_meanwhile(campaign, *late).inspect(|_| excused.late += 1),
@@ -145,6 +141,37 @@ fn judge_endings(campaign: &Campaign<'_>, outcome: &Outcome) {
         "seed {}: this machine cannot tell",
         campaign.seed
     );
+}
+
+/// The faults as they bear on one holder. Some end read locks, and no other lease.
+fn as_felt_by(
+    is_reader: bool,
+    faults: &[StoreFault],
+    ends_read_locks: impl Fn(&StoreFault) -> bool,
+) -> Vec<StoreFault> {
+    let felt = |fault: &StoreFault| StoreFault {
+        ends_leases: fault.ends_leases || (is_reader && ends_read_locks(fault)),
+        ..*fault
+    };
+    faults.iter().map(felt).collect()
+}
+
+#[test]
+fn a_fault_that_ends_read_locks_excuses_no_other_loss() {
+    let fault = |what| StoreFault {
+        what,
+        from: TTL,
+        to: TTL * 2,
+        backoff: Duration::ZERO,
+        ends_leases: false,
+        is_down: true,
+        forgets: false,
+    };
+    let excuses = |is_reader| {
+        let felt = as_felt_by(is_reader, &[fault("full"), fault("other")], |fault| fault.what == "full");
+        Vec::from_iter(felt.iter().map(|fault| fault.may_end(Duration::ZERO, TTL, TTL * 2)))
+    };
+    assert_eq!((excuses(true), excuses(false)), (vec![true, false], vec![false, false]));
 }
 
 /// What explains that a lease was lost undisturbed: a stall near it, as the probe saw it. That its job was silent explains

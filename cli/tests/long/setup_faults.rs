@@ -227,6 +227,16 @@ fn a_full_redis_keeps_a_read_lock() {
     });
 }
 
+#[cfg(feature = "redis")]
+#[test]
+#[ignore = "a set-up of its own: `cargo xtask test setups`"]
+fn a_full_redis_cluster_keeps_a_read_lock() {
+    needs!(Root);
+    Network::private(|network| {
+        once::<leasehold_testkit::redis::RedisCluster>(Fault::Servers(Damage::Full), Mode::Shared, network)
+    });
+}
+
 /// A module with a test for each fault of the network, and for each damage that is named.
 macro_rules! faults {
     ($module:ident: $setup:ty, $($test:ident: $damage:ident),+) => {
