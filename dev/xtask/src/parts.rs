@@ -411,10 +411,12 @@ fn failovers(turn: &Turn<'_>) -> Result<Done, String> {
     turn.run(jobs, 2).map(Done::Tests)
 }
 
-/// Whole campaigns, each in a network namespace of its own, two at a time.
+/// Whole campaigns, each in a network namespace of its own. Each gets two cores: two campaigns on them leave no idle time, and a
+/// healthy etcd then takes up to 250 ms for a request, where a reader's renewal has 800 ms for five.
 fn partitions(turn: &Turn<'_>) -> Result<Done, String> {
     let mut jobs = turn.ignored(|module| module == "partitions")?;
-    jobs.iter_mut().for_each(|job| _ = job.command.arg("--test-threads=2"));
+    let at_once = std::thread::available_parallelism().map_or(1, |cores| (cores.get() / 2).max(1));
+    jobs.iter_mut().for_each(|job| _ = job.command.arg(format!("--test-threads={at_once}")));
     turn.run(jobs, 1).map(Done::Tests)
 }
 
