@@ -251,11 +251,13 @@ impl<'a> Campaign<'a> {
     /// Runs the program again and again, mostly for one name, until there were grants enough.
     fn contend(&self, name: usize) {
         loop {
-            let enough = self.granted() >= self.size.grants
-                && self.has_seen_enough.load(Ordering::Acquire)
-                && self.has_enough_contention();
+            let has_grants = self.granted() >= self.size.grants;
+            let has_faults = self.has_seen_enough.load(Ordering::Acquire);
+            let enough = has_grants && has_faults && self.has_enough_contention();
+            // The faults take their time, in which a fast machine makes more rounds.
+            let rounds_max = self.size.rounds_max() * if has_grants && !has_faults { 2 } else { 1 };
             let id = self.next.fetch_add(1, Ordering::Relaxed);
-            if enough || id >= self.size.rounds_max() {
+            if enough || id >= rounds_max {
                 return;
             }
             // Each round has choices of its own, whoever takes it.
