@@ -50,8 +50,9 @@ use crate::conn::members::{Conn, HUNG_AFTER, Members};
 use crate::error::{
     Does, ERRORS, Failure, OrError, cut_off, is_away, is_stale_login, native, other_cluster, stopped,
 };
-use crate::lease::renew;
 
+/// The operation of a renewal.
+pub(crate) const RENEW: &str = "renew";
 /// Most names on one lease: as many as a stock server reads in one transaction (`--max-txn-ops`).
 pub(crate) const KEYS_MAX: usize = 128;
 /// Most keep-alive streams that stay open. Servers and load balancers may allow as few as 100 streams on a connection, and
@@ -288,7 +289,7 @@ impl Link {
     /// Restarts a renewal's timeout, however quick the answer was. That timeout is a fraction of the TTL, and a reader's five
     /// requests can exceed it although none is slow. A retry would begin with the first one again.
     pub(crate) fn report_answer(&self, op: &'static str) {
-        if op == renew::OP {
+        if op == RENEW {
             self.context.restart_timeouts(self.now());
         }
     }

@@ -42,10 +42,10 @@ use leasehold_core::{BackendError, BootTime, ErrorKind};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::conn::link::{Headed, KEYS_MAX, Link, finish};
+use crate::conn::link::{Headed, KEYS_MAX, Link, RENEW, finish};
 use crate::conn::members::HUNG_AFTER;
 use crate::error::{Does, ERRORS, Failure, OrError, timed_out};
-use crate::lease::{proxy, renew};
+use crate::lease::proxy;
 
 /// One etcd lease, and who is on it.
 #[derive(Debug)]
@@ -290,7 +290,7 @@ impl Chunk {
         }
         // A new stream takes two round trips, and the link may have slowed since its fastest one. An acquire does not wait for
         // that, because it can create another etcd lease.
-        let slowed = if op == renew::OP { link.members.pace.allowance() * 2 } else { Duration::ZERO };
+        let slowed = if op == RENEW { link.members.pace.allowance() * 2 } else { Duration::ZERO };
         let opened_by = link.now() + (round_trip * 3).max(slowed).min(link.config.op_timeout * 2);
         let call = link.until(op, call.first_deadline().max(opened_by));
         let opening = link.ask(Does::Read, call, |conn| {

@@ -29,6 +29,7 @@ use leasehold_backend_common::renewals::{Answer, in_order};
 use leasehold_core::{BackendError, BootTime, ErrorKind, LeaseName, LostCause, Mode, RenewAnswer, Renewal};
 
 use crate::SCHEME;
+use crate::conn::link::RENEW;
 use crate::core::Store;
 use crate::error::Failure;
 use crate::lease::adopt::Adopted;
@@ -36,7 +37,7 @@ use crate::lease::chunk::{Chunk, seconds};
 use crate::lease::readers::renew::BatchLease;
 use crate::lease::table::Held;
 
-pub(crate) const OP: &str = "renew";
+pub(crate) const OP: &str = RENEW;
 
 impl Store {
     /// Renews a batch.
