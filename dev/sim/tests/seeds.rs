@@ -194,6 +194,11 @@ fn a_try_that_undid_its_change_of_the_limit_ends_in_time() {
 }
 
 #[test]
+fn a_burst_of_callers_with_the_wrong_limit_is_refused_in_time() {
+    passes(Scenario::Waiting, 179_897_714_952_300..179_897_714_952_301);
+}
+
+#[test]
 fn an_expired_holder_may_record_while_its_successor_reads() {
     for seed in [179_884_927_216_628, 179_884_927_218_962] {
         passes(Scenario::WaitingRecords, seed..seed + 1);

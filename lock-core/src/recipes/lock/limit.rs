@@ -202,9 +202,10 @@ impl LimitRecord {
         let (arrived, mut patient_until) = (self.client.now(), None);
         loop {
             let began = self.client.now();
-            if let Some(found) = self.read_stored().await?.filter(|(found, _)| found.admits(caller)) {
-                return Ok(found);
-            }
+            let found = match self.read_stored().await? {
+                Some(stored) if stored.0.admits(caller) => return Ok(stored),
+                other => other.map(|(found, _)| found),
+            };
             let mut changing = Duration::ZERO;
             let adopt = async |guard: &Lease, old: Option<Limit>| {
                 let entered = self.client.now();
@@ -227,11 +228,33 @@ impl LimitRecord {
                 // If an earlier release has written it meanwhile, the attempt is outdated once more.
                 return Ok((limit, limit.encoded()));
             }
+            self.refuse_if_held(found, caller).await?;
             if self.client.now() >= give_up {
                 return Err(self.contended().into());
             }
             // The guard's holder probably writes the same limit.
             backoff.wait(&Contention::default()).await;
+        }
+    }
+
+    /// Refuses `caller` if permits are held under the limit that it `found`. That needs no guard, for which a burst of callers
+    /// with the wrong limit would compete in no order, and for longer than their waits.
+    async fn refuse_if_held(&self, found: Option<Limit>, caller: Caller) -> Result<(), Error> {
+        let Some(found) = found.filter(|it| !it.is_changing && it.reset != Some(Reset::Open)) else {
+            return Ok(());
+        };
+        // The permit may have been granted under a limit that was stored meanwhile.
+        if self.is_free(found, 0).await? || self.read().await? != Some(found) {
+            return Ok(());
+        }
+        Err(self.mismatch(caller, found))
+    }
+
+    fn mismatch(&self, caller: Caller, in_use: Limit) -> Error {
+        Error::LimitMismatch {
+            name: self.semaphore.0.name().clone(),
+            requested: caller.limit,
+            in_use: in_use.limit,
         }
     }
 
@@ -315,12 +338,7 @@ impl LimitRecord {
         if is_marked {
             self.write(guard, kept).await?;
         }
-        let name = self.semaphore.0.name().clone();
-        kept.admits(caller).then_some(kept).ok_or(Error::LimitMismatch {
-            name,
-            requested: wanted,
-            in_use: old.limit,
-        })
+        kept.admits(caller).then_some(kept).ok_or_else(|| self.mismatch(caller, old))
     }
 
     /// Stops counting the permits above a lowered limit once they are free. A later call makes up for a failure.
