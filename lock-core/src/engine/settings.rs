@@ -178,7 +178,8 @@ impl Settings {
     }
 
     /// The timeout of one renewal call, after which it is retried. This plus `renew_every` must not exceed
-    /// nine tenths of the TTL, so that a hung call leaves time for a retry.
+    /// nine tenths of the TTL, so that a hung call leaves time for a retry. The backend may restart it after each
+    /// answered request of the call.
     #[must_use]
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = Some(timeout);
