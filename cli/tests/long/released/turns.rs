@@ -7,6 +7,7 @@ use leasehold_testkit::boot_now;
 use super::{Client, SOON, WITH_LIMITS, finish};
 
 pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
+    let (old, new) = (&with_equal_chances(old), &with_equal_chances(new));
     // Some releases know no queue on some stores.
     gets_a_turn("busy", (old, &[]), (new, &[]));
     if !old.is_at_least(WITH_LIMITS) {
@@ -20,6 +21,13 @@ pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     if old.has_readers() && old.has_queue() {
         gets_a_turn("busy-writers", (old, &["--shared"]), (new, &[]));
     }
+}
+
+/// S3 has neither a queue nor notifications, so the first poll wins. In every version a waiter backs off to `poll_interval`, and at
+/// the default it then loses most races to newcomers (`docs/waiting.md`).
+fn with_equal_chances<'a>(client: &Client<'a>) -> Client<'a> {
+    let query = if client.store() == "s3" { "&poll_interval=10ms" } else { "" };
+    Client { url: format!("{}{query}", client.url), ..client.clone() }
 }
 
 fn gets_a_turn(
