@@ -9,6 +9,7 @@ use leasehold_core::{Effect, Error, LeaseClient, LeaseName};
 use super::FINISH_WITHIN;
 use crate::case::{check, in_time};
 use crate::endurance::site::{Site, all_held, retire};
+use crate::endurance::turn;
 use crate::{Bench, Failed};
 
 const SLOW: Duration = Duration::from_millis(250);
@@ -28,6 +29,8 @@ pub(crate) async fn excess_acquires_end_in_time(bench: Bench) -> Result<(), Fail
     Site::run(bench, async |site| {
         let link = site.link(Duration::ZERO).await?;
         let client = link.patient_client().await?;
+        // Renewing these leases one by one leaves no time for a server that another run's burst slows down further.
+        let _turn = if client.profile().batch_max == 1 { turn::take().await? } else { None };
         let held = stream::iter(0..HELD_MAX.min(site.sizes.leases / 2))
             .map(async |_| client.lock(site.name()).acquire().await);
         let held = async { Ok(held.buffer_unordered(TASKS).try_collect::<Vec<_>>().await?) };
