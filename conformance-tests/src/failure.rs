@@ -226,6 +226,12 @@ impl Failed {
         Failed { kind, ..self }
     }
 
+    /// Adds a circumstance to the message.
+    #[must_use]
+    pub(crate) fn noting(self, circumstance: &str) -> Self {
+        Failed { message: format!("{}; {circumstance}", self.message), ..self }
+    }
+
     /// A second grant is a timing failure only if the recorded clocks show that the first had expired.
     #[must_use]
     pub(crate) fn judged_by_clocks(mut self, history: &History) -> Self {

@@ -5,7 +5,7 @@ use crate::cases::endurance::{burst, capacity, crowd, distance, growth, outage, 
 use crate::{Case, Need};
 
 /// So many cases at the top of the table mostly sleep, and run together. Each of the others has the server to itself.
-/// Those that sleep lie between those that need a [turn](super::turn), so that other runs get theirs meanwhile.
+/// Those that sleep are spread among those that need a [turn](super::turn), so that other runs get theirs meanwhile.
 pub(crate) const TOGETHER: usize = 4;
 
 /// The cases of the endurance group. None of them is in [`crate::CASES`].

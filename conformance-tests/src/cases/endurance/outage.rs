@@ -9,7 +9,7 @@ use leasehold_core::{Lease, LeaseClient, Settings};
 use super::{FINISH_WITHIN, give_way, take_a_turn};
 use crate::case::check;
 use crate::endurance::site::{Link, Site, retire};
-use crate::endurance::{Condition, OUTAGE};
+use crate::endurance::{Condition, OUTAGE, turn};
 use crate::{Bench, Failed};
 
 const STANDBYS: usize = 3;
@@ -38,6 +38,8 @@ pub(crate) async fn restart_ends_nobody(bench: Bench) -> Result<(), Failed> {
 
 async fn outlast(bench: Bench, condition: Condition) -> Result<(), Failed> {
     Site::run(bench, async |site| {
+        // A server's start adds to the outage, and can take ten seconds more beside another run's burst.
+        let _turn = if condition == Condition::Restart { turn::take().await? } else { None };
         // The holder has a link of its own, because a waiter may close a connection to leave room.
         let (own, others) = (site.link(Duration::ZERO).await?, site.link(Duration::ZERO).await?);
         let (holder, witness) = (own.client().await?, others.client().await?);
@@ -71,18 +73,20 @@ async fn disturb(
     lease: &Lease,
 ) -> Result<(), Failed> {
     site.sleep(LEAD).await;
-    let ended_before = own.ended_connections();
+    let (ended_before, began) = (own.ended_connections(), site.context().now());
     site.hook(async move |control| control.begin(condition).await).await?;
     let lock = witness.lock(site.name());
     let context = site.context();
     let (tried, ()) = tokio::join!(context.timeout(OUTAGE / 2, lock.try_acquire()), site.sleep(OUTAGE));
     let deadline = lease.valid_until();
     let seen = site.hook(async move |control| control.end(condition).await).await?;
+    let lasted = context.now().since(began);
     check!(
         !matches!(tried, Some(Ok(_))),
         "expected the harness's {condition:?} to prevent an acquire, but it was granted"
     );
-    site.renewed(lease, deadline).await?;
+    let renewed = site.renewed(lease, deadline).await;
+    renewed.map_err(|failed| failed.noting(&format!("the outage lasted {lasted:.1?}")))?;
     let dropped = own.ended_connections().saturating_sub(ended_before) + seen.dropped_connections;
     check!(
         dropped == 0 || condition == Condition::Restart,
