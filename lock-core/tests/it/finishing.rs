@@ -261,6 +261,33 @@ async fn a_deposed_leader_outlasts_denials_for_a_minute_and_a_new_candidate_does
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_former_holder_outlasts_denials_that_begin_before_it_has_joined_the_queue() -> Result<(), Error> {
+    for (is_former_holder, denied_for, outcome) in
+        [(true, S(40), (true, 40)), (true, FOREVER, (false, 60)), (false, S(40), (false, 0))]
+    {
+        let world = World::new();
+        if is_former_holder {
+            world.client.lock("job").acquire().await?.complete().await?;
+        }
+        let held = world.witness.lock("job").acquire().await?;
+        let (lock, mut is_first) = (world.client.lock("job"), true);
+        let waiting = lock.acquire_observed(|_| {
+            if std::mem::take(&mut is_first) {
+                world.fail_for(denied_for, ErrorKind::PermissionDenied);
+            }
+        });
+        let holding = async {
+            sleep(S(10)).await;
+            held.complete().await
+        };
+        let ((acquired, took), released) = tokio::join!(timed(waiting), holding);
+        released?;
+        assert_eq!((acquired.is_ok(), took), outcome, "{acquired:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_waiter_whose_lease_expires_before_its_work_waits_again() -> Result<(), Error> {
     let world = World::new();
     let held = world.witness.lock("job").acquire().await?;

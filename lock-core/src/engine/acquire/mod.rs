@@ -369,7 +369,10 @@ impl<'a> Waiting<'a> {
                         waiter = Some((pursuit.owner(), new));
                         Event::Subscribed { is_blocked }
                     }
-                    Some(Err(failure)) => failed(error.insert(AcquireError::from(failure)).backend()),
+                    Some(Err(failure)) => {
+                        self.state.may_subscribe |= client.0.token_marks.knows(name);
+                        failed(error.insert(AcquireError::from(failure)).backend())
+                    }
                     None => {
                         // The store may still be removing this owner's entry, and refuse the owner until then.
                         pursuit = Pursuit::new(client, name, settings, route);

@@ -189,7 +189,8 @@ pub(super) struct WaitState {
     backoff: Backoff,
     /// Whether the store has shown that the caller's permissions suffice for waiting.
     pub(super) has_waited: bool,
-    has_subscribed: bool,
+    /// Whether the caller has joined the store's queue or held the name. One that may only read is refused too.
+    pub(super) may_subscribe: bool,
     late_grants: u32,
     last_late_grant: BootTime,
     /// The first and the last of the recent denials. Answers between them do not count: only writes may be denied.
@@ -235,7 +236,7 @@ impl WaitState {
             has_failed_since: false,
             backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
             has_waited: false,
-            has_subscribed: false,
+            may_subscribe: false,
             late_grants: 0,
             last_late_grant: now,
             denials: None,
@@ -293,7 +294,7 @@ impl WaitState {
 
     pub(super) fn step(&mut self, event: Event, now: BootTime) -> Action {
         let is_first_round = !self.acquire.was_refused;
-        self.has_subscribed |= matches!(event, Event::Subscribed { .. });
+        self.may_subscribe |= matches!(event, Event::Subscribed { .. });
         if self.late_grants > 0 && now.since(self.last_late_grant) >= LATE_GRANTS_KEPT {
             self.late_grants = 0;
         }
@@ -334,7 +335,7 @@ impl WaitState {
                 Action::Wait(now + FIRST_WAIT)
             }
             (action, Event::Denied { since }) => {
-                self.has_waited &= self.has_subscribed || !matches!(action, Action::Subscribe(_));
+                self.has_waited &= self.may_subscribe || !matches!(action, Action::Subscribe(_));
                 let is_outage = self.record_denial(now) < self.denial_limit && self.has_waited;
                 // The store responds, so denials have a limit of their own.
                 self.answered = now;
@@ -671,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_that_has_subscribed_before_outlasts_a_denied_subscription() {
+    fn a_waiter_that_may_subscribe_before_outlasts_a_denied_subscription() {
         let mut state = attempting(Role::Lock, None);
         let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
         expect(&mut state, &[subscribing, (1, Subscribed { is_blocked: true }, Attempt), subscribing]);
