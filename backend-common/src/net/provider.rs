@@ -35,6 +35,7 @@ pub fn install_crypto_provider(params: &Params) -> Result<(), ConfigError> {
 /// `cfg` cannot see the features of rustls, and rustls reveals them only by a panic. So the glob import decides: it shadows
 /// the placeholder of each provider that exists.
 #[allow(dead_code, unused_imports, reason = "which names are used depends on the features of rustls")]
+#[allow(deprecated, reason = "rustls deprecates ring from 0.23.48, but the application chooses the provider")]
 fn compiled_in() -> Option<CryptoProvider> {
     mod absent {
         pub(super) fn default_provider() -> Option<super::CryptoProvider> {
