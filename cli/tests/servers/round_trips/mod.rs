@@ -15,8 +15,8 @@ use crate::common::Bench;
 const PAGE: &str = include_str!("../../../../dev/bench/README.md");
 /// The first uses of a name open connections, load scripts and create records.
 const WARM_UPS: usize = 3;
-/// A heartbeat, the check of an idle connection or the first use of a permit adds round trips. Nothing can hide one, so the
-/// lowest count is the true one.
+/// A heartbeat, the check of an idle connection or the first use of a permit adds round trips, so the lowest count is taken.
+/// A count is too low only if the machine is so slow that closing gives up before its last request.
 const COUNTS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug)]
