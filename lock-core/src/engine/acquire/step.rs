@@ -189,7 +189,7 @@ pub(super) struct WaitState {
     backoff: Backoff,
     /// Whether the store has shown that the caller's permissions suffice for waiting.
     pub(super) has_waited: bool,
-    /// Whether the caller has joined the store's queue or held the name. One that may only read is refused too.
+    /// Whether the caller has joined the store's queue, or held the name exclusively. A refusal does not prove that it may write.
     pub(super) may_subscribe: bool,
     late_grants: u32,
     last_late_grant: BootTime,
@@ -278,7 +278,10 @@ impl WaitState {
     /// Ends the current outage.
     fn answered(&mut self, now: BootTime) {
         (self.answered, self.has_failed_since) = (now, false);
-        self.backoff.reset();
+        // A store that denies only some requests would otherwise be asked without a pause.
+        if self.denied_since(now).is_none() {
+            self.backoff.reset();
+        }
     }
 
     /// As [`WaitState::answered`], when the store has made the caller wait.
@@ -468,10 +471,14 @@ impl WaitState {
         }
     }
 
+    /// The first of the recent denials.
+    fn denied_since(&self, now: BootTime) -> Option<BootTime> {
+        self.denials.filter(|(_, last)| now.since(*last) < DENIAL_MAX / 2).map(|(first, _)| first)
+    }
+
     /// Returns for how long requests have been denied.
     fn record_denial(&mut self, now: BootTime) -> Duration {
-        let recent = self.denials.filter(|(_, last)| now.since(*last) < DENIAL_MAX / 2);
-        let first = recent.map_or(now, |(first, _)| first);
+        let first = self.denied_since(now).unwrap_or(now);
         self.denials = Some((first, now));
         now.since(first)
     }
@@ -672,11 +679,25 @@ mod tests {
     }
 
     #[test]
-    fn a_waiter_that_may_subscribe_before_outlasts_a_denied_subscription() {
+    fn a_waiter_that_has_subscribed_before_outlasts_a_denied_subscription() {
         let mut state = attempting(Role::Lock, None);
         let subscribing = (1, refused(Blocker::Holder, Subscription::None), Subscribe(at(11_000)));
         expect(&mut state, &[subscribing, (1, Subscribed { is_blocked: true }, Attempt), subscribing]);
         assert!(matches!(state.step(DENIED, at(2)), BackOff(_)));
+    }
+
+    #[test]
+    fn refusals_between_denied_subscriptions_do_not_reset_the_backoff() {
+        let mut state = attempting(Role::Lock, None);
+        state.may_subscribe = true;
+        let (mut now, mut attempts) = (at(0), 0);
+        while now < at(9_000) {
+            assert!(matches!(state.step(refused(Blocker::Holder, Subscription::None), now), Subscribe(_)));
+            let BackOff(until) = state.step(DENIED, now) else { panic!("it has stopped waiting") };
+            assert_eq!(state.step(Done, until), Attempt);
+            (now, attempts) = (until, attempts + 1);
+        }
+        assert!(attempts < 45, "{attempts} attempts in 9 s");
     }
 
     #[test]
