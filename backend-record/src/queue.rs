@@ -146,17 +146,16 @@ impl Client {
             let Some(mut queue) = state.queue else { return Ok(blocked_for) };
             let (store_us, entries) = (queue.timing.store_us, &mut queue.data.entries);
             let expires_us = store_us.saturating_add(u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX));
-            match entries.iter().position(|entry| entry.ticket() == ticket) {
-                // A waiter joins again after every refusal, which need not cost a write.
-                Some(at) if time_left(&entries[at], store_us) > lasts - ttl / 4 => return Ok(blocked_for),
+            let own = entries.iter().position(|entry| entry.ticket() == ticket);
+            let is_fresh = own.is_some_and(|at| time_left(&entries[at], store_us) > lasts - ttl / 4);
+            match own {
                 Some(at) => entries[at].expires_us = expires_us,
                 None if entries.len() >= self.options.queue_max => return Ok(blocked_for),
                 None => entries.push(Entry::new(&claim.owner, claim.mode, expires_us)),
             }
-            if let Some(note) = note {
-                self.name_waiter(&mut queue, &ticket, note);
-            }
-            if call.swap(&mut queue).await? {
+            let has_new_note = note.is_some_and(|note| self.name_waiter(&mut queue, &ticket, note));
+            // A waiter joins again after every refusal, which need not cost a write.
+            if (is_fresh && !has_new_note) || call.swap(&mut queue).await? {
                 return Ok(blocked_for);
             }
         }

@@ -20,15 +20,15 @@ fn escaped_bytes(text: &str) -> usize {
 
 impl Client {
     /// Gives the entry with `ticket` its note, if it will be listed and the record keeps room for a full queue.
-    pub(crate) fn name_waiter(&self, queue: &mut Slot<Queue>, ticket: &str, note: &str) {
+    /// Returns whether the entry has changed.
+    pub(crate) fn name_waiter(&self, queue: &mut Slot<Queue>, ticket: &str, note: &str) -> bool {
         let entries = &mut queue.data.entries;
         let texts = entries.iter().filter_map(Entry::note).chain([note, &queue.key]);
         let reserved = FRAME_BYTES + self.options.queue_max.min(RESERVED_ENTRIES_MAX) * ENTRY_BYTES;
         let has_room = reserved + texts.map(escaped_bytes).sum::<usize>() <= self.options.record_bytes_max;
         let mut listed = entries.iter_mut().filter(|entry| entry.is_waiter()).take(WaiterView::LISTED_MAX);
-        if has_room && let Some(entry) = listed.find(|it| it.ticket() == ticket && it.note().is_none()) {
-            entry.add_note(note);
-        }
+        let unnamed = listed.find(|it| it.ticket() == ticket && it.note().is_none());
+        unnamed.filter(|_| has_room).map(|entry| entry.add_note(note)).is_some()
     }
 }
 

@@ -63,6 +63,23 @@ async fn places_modes_and_notes_survive_the_rewrite_of_an_earlier_release() {
 }
 
 #[tokio::test]
+async fn a_note_is_stored_although_its_entry_needs_no_refresh() {
+    let (world, client, _) = held(Memory::coarse()).await;
+    let mut request = world.request();
+    request.holder_info = HolderInfo::new("a", [("host", "web-1")]).expect("legal");
+    let _unnamed = client.waiter(&request).await.expect("queued");
+    assert_eq!(list(&client, &name()).await, [(String::new(), HoldMode::Exclusive)]);
+
+    request.sent_at = request.sent_at - Duration::from_secs(2);
+    let _named = client.waiter(&request).await.expect("queued");
+    assert_eq!(list(&client, &name()).await, [("a".to_owned(), HoldMode::Exclusive)]);
+
+    let before = stored(&world);
+    let _unchanged = client.waiter(&request).await.expect("queued");
+    assert_eq!(stored(&world), before, "only the first join with the note writes");
+}
+
+#[tokio::test]
 async fn only_listed_waiters_store_a_note() {
     let (world, client, _) = held(Memory::exact()).await;
     let (labels, mut waiters) = ((0..WaiterView::LISTED_MAX + 5).map(|nth| format!("w{nth}")), Vec::new());
