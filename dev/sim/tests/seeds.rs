@@ -211,6 +211,11 @@ fn an_expired_holder_may_record_while_its_successor_reads() {
 }
 
 #[test]
+fn a_reader_whose_ttl_is_too_short_to_end_a_group_fails_at_its_end() {
+    passes(Scenario::WaitingRecords, 179_915_196_609_801..179_915_196_609_802);
+}
+
+#[test]
 fn a_task_whose_wait_ends_does_not_overtake_the_head_of_its_queue() {
     passes(Scenario::Leases, 370..371);
 }

@@ -367,6 +367,10 @@ impl Liveness<'_> {
     /// Without faults no call fails, and a wait ends on time.
     fn quiet_end(&self, request: &Request) -> Checked {
         let Request { end, ended, wait, .. } = request;
+        if *end == End::Outage && self.is_short_of_time(request) {
+            Counts::add("emulated reader ran out of its TTL");
+            return Ok(());
+        }
         ensure!(
             !matches!(end, End::Lost | End::Outage),
             *ended,
@@ -383,6 +387,17 @@ impl Liveness<'_> {
             ensure!(!is_early && !is_late, *ended, "timeout: {request} waited for {} s", Seconds(waited));
         }
         Ok(())
+    }
+
+    /// Whether an emulating reader has used up a TTL that is shorter than the longest chain of calls. It may have had to
+    /// end a group first, which reads every registered slot three times.
+    fn is_short_of_time(&self, request: &Request) -> bool {
+        let Bounds { cleanup, overrun, .. } = self.bounds;
+        let (took, drift) = (request.ended - request.began, request.ttl / 100);
+        request.kind == Kind::Reader
+            && !request.is_native
+            && request.ttl < cleanup + overrun
+            && took.abs_diff(request.ttl) <= drift
     }
 
     /// A limit is refused only while a permit is taken, or waited for, under another one.
