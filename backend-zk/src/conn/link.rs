@@ -46,8 +46,8 @@ use crate::{SCHEME, ZkConfig};
 pub(crate) const CONNECT: &str = "connect";
 /// Between two tries of a connect.
 const PAUSE: Duration = Duration::from_millis(50);
-/// The longest pause while the server is at its connection limit.
-const FULL_PAUSE_MAX: Duration = Duration::from_millis(800);
+/// The pauses while the servers refuse a connect.
+const REFUSED_PAUSES: Backoff = Backoff::new(PAUSE, Duration::from_millis(800));
 /// How long a server may take before it counts as silent.
 const SILENT_AFTER: Duration = Duration::from_millis(250);
 
@@ -246,15 +246,15 @@ impl Link {
         let op = call.op();
         self.refuse_closed(op)?;
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
-        let (mut last, mut tries, mut health) = (None, 0, None);
-        let mut full_backoff: Option<Backoff> = None;
+        let (mut last, mut tries, mut health) = (None, 0, None::<Vec<Health>>);
+        let (mut pauses, mut is_full) = (REFUSED_PAUSES, false);
         // The client makes two round trips: the session, and a ping.
         let give_up = call.first_deadline().max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
         let call = self.until(op, give_up);
         loop {
             if self.now() >= give_up {
                 let late = || ERRORS.timed_out(op, Does::Read, self.config.connect_timeout);
-                return Err(full_backoff.map(|_| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
+                return Err(is_full.then(|| full(op)).or_else(trouble).or(last).unwrap_or_else(late));
             }
             let began = self.now();
             let opening = select(Box::pin(self.open(wanted)), Box::pin(self.measure(give_up)));
@@ -296,11 +296,13 @@ impl Link {
             let patience = wanted.silence.unwrap_or(self.config.op_timeout).min(wanted.timeout / 5 * 2);
             let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
             let is_refused = has_failed && !is_slow;
-            if is_refused
-                && (full_backoff.is_some() || is_near_limit(&self.config, &self.context, Whose::All).await)
-            {
-                let pause = full_backoff.get_or_insert(Backoff::new(PAUSE, FULL_PAUSE_MAX)).next_jittered();
-                self.context.sleep_until((self.now() + pause).min(give_up)).await;
+            // Counting connections takes milliseconds of CPU time, and a server that is down has no limit.
+            let are_down = health.as_ref().is_some_and(|all| all.iter().all(|it| *it == Health::Down));
+            if is_refused && !is_full && !are_down {
+                is_full = is_near_limit(&self.config, &self.context, Whose::All).await;
+            }
+            if is_refused && is_full {
+                self.context.sleep_until((self.now() + pauses.next_jittered()).min(give_up)).await;
                 self.refuse_closed(op)?;
                 continue;
             }
@@ -310,9 +312,8 @@ impl Link {
                 health = Some(health_of(&self.endpoints, &self.context, until).await);
             }
             tries += 1;
-            let at_once = self.logs_in_at_once.load(Ordering::Acquire);
-            let is_unsure =
-                self.counters().1 > 0 || full_backoff.is_some() || at_once && tries < LOGIN_TRIES_MAX;
+            let may_be_misread = self.logs_in_at_once.load(Ordering::Acquire) && tries < LOGIN_TRIES_MAX;
+            let is_unsure = self.counters().1 > 0 || is_full || may_be_misread;
             let refusal = health.as_deref().filter(|_| is_refused).and_then(|health| refusal(op, health));
             let is_frozen =
                 is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);
@@ -328,7 +329,8 @@ impl Link {
             }
             // Where nobody answers to the end, it is the time limit that is told.
             last = (!is_silent).then_some(error);
-            self.pause(give_up).await;
+            let pause = if is_silent || may_be_misread { PAUSE } else { pauses.next_jittered() };
+            self.context.sleep_until((self.now() + pause).min(give_up)).await;
         }
     }
 

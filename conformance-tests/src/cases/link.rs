@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use leasehold_core::{
     Attempt, BackendError, BootTime, Effect, Grant, LeaseBackend, LeaseState, LostCause, ReleaseRequest,
-    Released, RenewAnswer, Renewal,
+    Released, RenewAnswer, Renewal, Wait,
 };
 use leasehold_fault_proxy::{Direction, Proxy};
 use tokio::task::JoinHandle;
 
 use super::fault::ends_before_a_rival_begins;
+use super::wait::{acquiring, still_waiting};
 use super::{SOON, becomes_free, deadline, not_expired};
 use crate::case::{check, in_time, take};
 use crate::checker::Property;
@@ -376,6 +377,33 @@ pub(crate) async fn full_server_loses_no_lease(bench: Bench) -> Result<(), Faile
     bench.pass(a.ttl() * 3).await;
     lease.check()?;
     b.refused(&name, b.ttl()).await?;
+    Ok(())
+}
+
+/// A waiter reconnects with backoff while the server resets every connection, and is granted after that outage.
+pub(crate) async fn reconnects_back_off(bench: Bench) -> Result<(), Failed> {
+    // A backoff begins with short pauses, which are not counted.
+    const SETTLED_AFTER: Duration = Duration::from_secs(1);
+    const COUNTED_FOR: Duration = Duration::from_secs(3);
+    const CONNECTS_PER_SECOND_MAX: f64 = 15.0;
+    let (a, link) = bench.linked_node().await?;
+    bench.excuse(Property::H9);
+    link.reset_new();
+    link.reset();
+    let waiting = acquiring(&a, &bench.name(), a.settings(), Wait::Forever);
+    bench.pass(SETTLED_AFTER).await;
+    let (began, before) = (bench.now(), link.counts().turned_away);
+    bench.pass(COUNTED_FOR).await;
+    let connects = link.counts().turned_away - before;
+    let rate = connects as f64 / bench.now().since(began).as_secs_f64();
+    check!(
+        rate <= CONNECTS_PER_SECOND_MAX,
+        "expected reconnects to back off during an outage, but one waiter made {rate:.0} a second"
+    );
+    let waiting = still_waiting(waiting, "during the outage").await?;
+    link.heal();
+    bench.until_true("the waiter is granted after the outage", CALL_MAX, || waiting.is_finished()).await?;
+    waiting.await??.release().await?;
     Ok(())
 }
 

@@ -34,6 +34,7 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
     (Defect::AnchorsAtReply, "StrangerAnchorsAtReply", &["after the store sent its response"]),
     (Defect::AwaitsNoAnswer, "StrangerAwaitsNoAnswer", &["a rival was granted the name while it still ran"]),
     (Defect::ConnectsForEachCall, "StrangerConnectsForEachCall", &["has ended (lost: "]),
+    (Defect::RetriesWithoutBackoff, "StrangerRetriesWithoutBackoff", &["expected reconnects to back off"]),
     (Defect::ReadsThenDeletes, "StrangerReadsThenDeletes", &["was stalled at its request 2"]),
     (Defect::SendsItsBootTime, "StrangerSendsItsBootTime", &["must not depend on a client's clock"]),
     (

@@ -38,6 +38,8 @@ pub(crate) enum Defect {
     AwaitsNoAnswer,
     /// Each call has a connection of its own.
     ConnectsForEachCall,
+    /// A call that fails is repeated after a short, fixed pause.
+    RetriesWithoutBackoff,
     /// A release reads the owner, and then deletes without comparing it.
     ReadsThenDeletes,
     /// An acquire is decided by the client's boot clock.
@@ -115,7 +117,12 @@ impl Stranger {
         let sent = AtomicBool::new(false);
         let work = async {
             let mut line = self.line.lock().await;
-            let answer = self.ask(&mut line, request, &sent).await;
+            let mut answer = self.ask(&mut line, request, &sent).await;
+            while answer.is_err() && self.defect == Some(Defect::RetriesWithoutBackoff) {
+                *line = Line::None;
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                answer = self.ask(&mut line, request, &sent).await;
+            }
             if answer.is_err() {
                 *line = if self.defect == Some(Defect::NeverReconnects) { Line::Broken } else { Line::None };
             }
