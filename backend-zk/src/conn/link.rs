@@ -44,7 +44,7 @@ use crate::{SCHEME, ZkConfig};
 
 /// What errors call the making of a store.
 pub(crate) const CONNECT: &str = "connect";
-/// Between two tries of a connect.
+/// The shortest pause between two tries.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The pauses while the servers refuse a connect.
 const REFUSED_PAUSES: Backoff = Backoff::new(PAUSE, Duration::from_millis(800));
@@ -246,8 +246,8 @@ impl Link {
         let op = call.op();
         self.refuse_closed(op)?;
         let trouble = || self.relay.as_ref().and_then(Relay::trouble);
-        let (mut last, mut tries, mut health) = (None, 0, None::<Vec<Health>>);
-        let (mut pauses, mut is_full) = (REFUSED_PAUSES, false);
+        let (mut last, mut tries, mut health) = (None, 0, None);
+        let (mut pauses, mut has_counted, mut is_full) = (REFUSED_PAUSES, false, false);
         // The client makes two round trips: the session, and a ping.
         let give_up = call.first_deadline().max(self.now() + (self.pace.allowance() * 2).min(wanted.timeout));
         let call = self.until(op, give_up);
@@ -296,9 +296,8 @@ impl Link {
             let patience = wanted.silence.unwrap_or(self.config.op_timeout).min(wanted.timeout / 5 * 2);
             let is_slow = has_failed && self.now().since(began) >= patience / 8 * 7;
             let is_refused = has_failed && !is_slow;
-            // Counting connections takes milliseconds of CPU time, and a server that is down has no limit.
-            let are_down = health.as_ref().is_some_and(|all| all.iter().all(|it| *it == Health::Down));
-            if is_refused && !is_full && !are_down {
+            // Counting the host's connections takes milliseconds of CPU time, so only the first refusal does it.
+            if is_refused && !std::mem::replace(&mut has_counted, true) {
                 is_full = is_near_limit(&self.config, &self.context, Whose::All).await;
             }
             if is_refused && is_full {
@@ -319,7 +318,7 @@ impl Link {
                 is_refused && refusal.is_none() && health.iter().flatten().any(|it| *it == Health::Silent);
             if is_frozen {
                 // A busy server may only have been late, so the next refusal is probed again.
-                health = None;
+                (health, has_counted) = (None, false);
             }
             let is_silent = is_slow || is_frozen || matches!(error, zookeeper_client::Error::Timeout);
             let goes_on = is_silent || is_refused && is_unsure;
