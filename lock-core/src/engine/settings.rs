@@ -41,8 +41,8 @@ pub struct Settings {
     pub(crate) on_overrun: Option<Overrun>,
     pub(crate) outage_limit: Option<Duration>,
     pub(crate) outlasts_denials: bool,
-    /// See [`Settings::needing`].
-    pub(crate) needs: Duration,
+    /// See [`Settings::needing`]. Each lease keeps its settings, and a `Duration` would add 16 bytes to them.
+    pub(crate) needs_ms: u32,
     pub(crate) holder: HolderInfo,
     /// Whether the grant must not depend on this client's session.
     pub(crate) is_joint: bool,
@@ -153,7 +153,7 @@ impl Settings {
             on_overrun: None,
             outage_limit: None,
             outlasts_denials: false,
-            needs: Duration::ZERO,
+            needs_ms: 0,
             holder: HolderInfo::default(),
             is_joint: false,
         }
@@ -277,8 +277,12 @@ impl Settings {
     #[doc(hidden)]
     #[must_use]
     pub fn needing(mut self, time: Duration) -> Self {
-        self.needs = time;
+        self.needs_ms = u32::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
         self
+    }
+
+    pub(crate) fn needs(&self) -> Duration {
+        Duration::from_millis(self.needs_ms.into())
     }
 
     /// Exempts denials from the outage limit. For the CLI, which also sets a limit only to report an outage.

@@ -347,15 +347,14 @@ fn within(settings: &Settings, store_ttl: Duration) -> Settings {
     Settings {
         ttl,
         stop_margin: settings.stop_margin.mul_f64(ttl.div_duration_f64(settings.ttl)),
-        needs: settings.needs.min(ttl / 2),
-        ..settings.clone()
+        ..settings.clone().needing(settings.needs().min(ttl / 2))
     }
 }
 
 /// Whether a new grant leaves too little time for a renewal, or for its holder to stop.
 fn is_nearly_over(settings: &Settings, sent_at: BootTime, valid_until: BootTime, now: BootTime) -> bool {
     let hold = settings.max_hold.map_or(settings.ttl, |max_hold| max_hold.min(settings.ttl));
-    let least = (hold / 6).max(settings.stop_margin).max(settings.needs);
+    let least = (hold / 6).max(settings.stop_margin).max(settings.needs());
     now + least >= settings.max_hold.map_or(valid_until, |max_hold| valid_until.min(sent_at + max_hold))
 }
 
