@@ -159,6 +159,12 @@ pub trait OverTcp: Send + Sync {
     fn calls_are_one_request(&self) -> bool {
         true
     }
+
+    /// Whether the client reconnects with backoff. Earlier releases did not ask for that, so `link/reconnects_back_off`
+    /// runs only if this is true.
+    fn reconnects_with_backoff(&self) -> bool {
+        false
+    }
 }
 
 /// A store whose clients can be stalled without a proxy.
@@ -233,6 +239,8 @@ pub enum Fault {
     Waiters,
     #[doc(hidden)]
     Failover,
+    #[doc(hidden)]
+    Backoff,
 }
 
 /// Injects faults into a store.

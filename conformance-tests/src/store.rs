@@ -68,6 +68,7 @@ struct AtAddress {
     connect: ConnectAt,
     leases_outlive_connections: bool,
     calls_are_one_request: bool,
+    reconnects_with_backoff: bool,
 }
 
 #[async_trait]
@@ -90,6 +91,10 @@ impl OverTcp for AtAddress {
 
     fn calls_are_one_request(&self) -> bool {
         self.calls_are_one_request
+    }
+
+    fn reconnects_with_backoff(&self) -> bool {
+        self.reconnects_with_backoff
     }
 }
 
@@ -142,8 +147,13 @@ impl Store {
         F: Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send + 'static,
     {
         let connect: ConnectAt = Box::new(move |context, addr| Box::pin(connect(context, addr)));
-        let at = AtAddress { server, connect, leases_outlive_connections: true, calls_are_one_request: true };
-        self.over_tcp = Ok(at);
+        self.over_tcp = Ok(AtAddress {
+            server,
+            connect,
+            leases_outlive_connections: true,
+            calls_are_one_request: true,
+            reconnects_with_backoff: false,
+        });
         self
     }
 
@@ -163,6 +173,16 @@ impl Store {
     pub fn in_several_requests(mut self) -> Self {
         if let Ok(at) = &mut self.over_tcp {
             at.calls_are_one_request = false;
+        }
+        self
+    }
+
+    /// After [`Store::over_tcp`], declares that the client reconnects with backoff. See
+    /// [`OverTcp::reconnects_with_backoff`].
+    #[must_use]
+    pub fn reconnecting_with_backoff(mut self) -> Self {
+        if let Ok(at) = &mut self.over_tcp {
+            at.reconnects_with_backoff = true;
         }
         self
     }

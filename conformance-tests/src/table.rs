@@ -263,7 +263,7 @@ pub const CASES: &[Case] = cases! {
         => link::long_cut_ends_the_work_before_a_rival_begins;
     "link/full_server_loses_no_lease" needs [Link] proven_by [StrangerConnectsForEachCall]
         => link::full_server_loses_no_lease;
-    "link/reconnects_back_off" needs [Link] proven_by [StrangerRetriesWithoutBackoff]
+    "link/reconnects_back_off" needs [Link, Need::BACKOFF] proven_by [StrangerRetriesWithoutBackoff]
         => link::reconnects_back_off;
     "link/late_reply_moves_no_anchor" needs [Link] proven_by [StrangerAnchorsAtReply]
         => link::late_reply_moves_no_anchor;

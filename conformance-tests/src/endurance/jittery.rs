@@ -88,4 +88,8 @@ impl OverTcp for Jittery {
     fn calls_are_one_request(&self) -> bool {
         self.tcp().0.calls_are_one_request()
     }
+
+    fn reconnects_with_backoff(&self) -> bool {
+        self.tcp().0.reconnects_with_backoff()
+    }
 }

@@ -85,6 +85,18 @@ fn a_hook_that_fails_or_holds_nothing_back_is_a_harness_error() {
 }
 
 #[test]
+fn a_harness_of_an_earlier_release_is_not_held_to_backoff() {
+    const CASE: &str = "link/reconnects_back_off";
+    let server = server::start().expect("a server");
+    let eager = |context: BackendContext, addr| async move {
+        let client = Stranger::connect(addr, Some(Defect::RetriesWithoutBackoff), context).await?;
+        Ok(Arc::new(client) as Arc<dyn LeaseBackend>)
+    };
+    let (_, rows) = run(move || bare(server).over_tcp(server, eager), CASE);
+    assert!(matches!(&rows[0].outcome, Outcome::Ignored(why) if why.contains("backoff")), "{rows:?}");
+}
+
+#[test]
 fn a_driver_that_bypasses_the_proxy_is_a_harness_error() {
     let server = server::start().expect("a server");
     // Like a driver that asks its seed for the servers' addresses, and then uses those.

@@ -23,6 +23,7 @@ async fn at(
 pub(crate) fn of(defect: Option<Defect>) -> Store {
     Store::of_any("stranger", move |context| at(*SERVER, defect, context))
         .over_tcp(*SERVER, move |context, addr| at(addr, defect, context))
+        .reconnecting_with_backoff()
         .with_replica_set(move || async move { Replicated::start(defect) })
 }
 
