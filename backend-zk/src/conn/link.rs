@@ -44,7 +44,7 @@ use crate::{SCHEME, ZkConfig};
 
 /// What errors call the making of a store.
 pub(crate) const CONNECT: &str = "connect";
-/// The shortest pause between two tries.
+/// The pause between two tries, and the first one of a backoff.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The pauses while the servers refuse a connect.
 const REFUSED_PAUSES: Backoff = Backoff::new(PAUSE, Duration::from_millis(800));
@@ -301,7 +301,7 @@ impl Link {
                 is_full = is_near_limit(&self.config, &self.context, Whose::All).await;
             }
             if is_refused && is_full {
-                self.context.sleep_until((self.now() + pauses.next_jittered()).min(give_up)).await;
+                self.context.sleep_until(next_try(self.now(), pauses.next_jittered(), give_up)).await;
                 self.refuse_closed(op)?;
                 continue;
             }
@@ -329,7 +329,7 @@ impl Link {
             // Where nobody answers to the end, it is the time limit that is told.
             last = (!is_silent).then_some(error);
             let pause = if is_silent || may_be_misread { PAUSE } else { pauses.next_jittered() };
-            self.context.sleep_until((self.now() + pause).min(give_up)).await;
+            self.context.sleep_until(next_try(self.now(), pause, give_up)).await;
         }
     }
 
@@ -442,6 +442,12 @@ impl Link {
 
 type Opened = Option<Result<Client, zookeeper_client::Error>>;
 
+/// When to connect again. A long pause ends early enough for one more try, which finds a server that has returned meanwhile.
+fn next_try(now: BootTime, pause: Duration, give_up: BootTime) -> BootTime {
+    let last = give_up.before(SILENT_AFTER);
+    if now < last { (now + pause).min(last) } else { (now + pause).min(give_up) }
+}
+
 /// Follows the connections that the client makes for one session, until it is over.
 async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: Arc<Notify>) {
     loop {
@@ -457,3 +463,17 @@ async fn follow(mut states: StateWatcher, unanswered: Arc<Notify>, reconnected: 
 }
 
 leasehold_backend_common::debug_one_field!(Link, config = config);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_pause_leaves_time_for_one_more_try() {
+        let (ms, at) = (Duration::from_millis, |ms: u64| BootTime::from_nanos(ms * 1_000_000));
+        assert_eq!(next_try(at(1_000), ms(800), at(5_000)), at(1_800));
+        assert_eq!(next_try(at(4_300), ms(800), at(5_000)), at(4_750));
+        assert_eq!(next_try(at(4_750), ms(800), at(5_000)), at(5_000));
+        assert_eq!(next_try(at(4_750), ms(50), at(5_000)), at(4_800));
+    }
+}
