@@ -79,7 +79,7 @@ fn cut(text: &str, bytes_max: usize) -> String {
     fitting.map(|(_, c)| c).filter(|c| !c.is_control()).collect()
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::*;
     use crate::OwnerId;
