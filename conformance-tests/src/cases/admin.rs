@@ -75,9 +75,9 @@ pub(crate) async fn holder_learns_who_revoked_and_why(bench: Bench) -> Result<()
 pub(crate) async fn forced_release_may_keep_the_name(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     let name = bench.name();
-    let grant = a.grant(&name, (a.ttl() / 2).max(a.profile().ttl_min)).await?;
+    let grant = a.grant(&name, a.ttl()).await?;
     let mut request = force(&bench, &name, grant.token);
-    request.keep_for = a.ttl();
+    request.keep_for = a.ttl() * 2;
     let end = bench.now() + request.keep_for;
     let answer = b.admin()?.force_release(&request).await?;
     let is_released = matches!(answer, Released::Released);
