@@ -52,6 +52,15 @@ const HEAVY: &[(&str, Connections)] = &[
     ("movable/clients_move_into_the_store", [12, 16]),
 ];
 
+/// These cases need their waiters in the queue. Where every lease has a connection, a waiter stays outside it once 40 of a
+/// default PostgreSQL's are open, so the cases reserve far more than they use.
+const QUEUEING: &[&str] = &[
+    "wait/waiters_are_served_past_a_cancelled_one",
+    "wait/waiters_are_listed_in_order",
+    "wait/a_dead_waiter_is_passed_over",
+];
+const OF_QUEUEING: Connections = [USUAL[0], 56];
+
 /// The heavy cases are also the longest, so the last one must start well before the end of the run.
 const LIGHT_PER_HEAVY: usize = 7;
 /// It relies on tokens that follow the clock, so it starts before other cases raise the store's floor.
@@ -89,7 +98,8 @@ impl Budget {
 
     fn needs(&self, case: &Case) -> usize {
         let heavy = HEAVY.iter().find(|(name, _)| *name == case.name);
-        let usual = if endurance::runs_alone(case) { ROOM } else { USUAL };
+        let usual = if QUEUEING.contains(&case.name) { OF_QUEUEING } else { USUAL };
+        let usual = if endurance::runs_alone(case) { ROOM } else { usual };
         self.column.map_or(0, |column| heavy.map_or(usual, |(_, needs)| *needs)[column])
     }
 
@@ -160,8 +170,8 @@ mod tests {
     }
 
     #[test]
-    fn every_heavy_case_exists() {
-        for (name, _) in HEAVY {
+    fn every_listed_case_exists() {
+        for name in HEAVY.iter().map(|(name, _)| name).chain(QUEUEING) {
             assert!(CASES.iter().any(|case| case.name == *name), "{name}");
         }
     }
