@@ -3,6 +3,7 @@
 import json
 import os
 import queue
+import select
 import signal
 import socket
 import subprocess
@@ -61,6 +62,13 @@ def hear(process):
 def tell(process, line=""):
     """Answers a script's `input()`."""
     print(line, file=process.stdin, flush=True)
+
+
+def await_line():
+    """`input()` for a script that gets a signal. Python would not handle one that came just before its read."""
+    while not select.select([sys.stdin], [], [], 0.1)[0]:
+        pass
+    return input()
 
 
 def finish(process):

@@ -176,6 +176,7 @@ def test_a_cancellation_during_a_release_by_token_does_not_end_it(connect, redis
 RELEASING_SCRIPT = """
     import signal, sys
     import leasehold_lock as lh
+    from support import await_line
 
     signal.signal(signal.SIGINT, signal.default_int_handler)
     client, name = lh.Client(sys.argv[1]), sys.argv[2]
@@ -183,7 +184,7 @@ RELEASING_SCRIPT = """
     try:
         try:
             print("held")
-            sys.exit(int(input()))
+            sys.exit(int(await_line()))
         finally:
             client.release_detached(name, token)
     finally:

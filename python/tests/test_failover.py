@@ -13,11 +13,12 @@ import leasehold_lock as lh
 HOLDER = """
     import signal, sys
     import leasehold_lock as lh
+    from support import await_line
 
     def main():
         with lh.Client(sys.argv[1]).lock(sys.argv[2], ttl=600):
             print("held")
-            input()
+            await_line()
 
     if sys.argv[3:]:
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
