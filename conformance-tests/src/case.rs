@@ -83,7 +83,7 @@ impl Need {
     pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
     /// The store declares [`Durability::Replicated`], and the harness has a [replica set](Harness::replica_set).
     pub const FAILOVER: Need = Need::Fault(Fault::Failover);
-    /// A built-in store, or one that [declares backoff](crate::OverTcp::reconnects_with_backoff).
+    /// A harness of this repository, or one that [declares backoff](crate::OverTcp::reconnects_with_backoff).
     pub(crate) const BACKOFF: Need = Need::Fault(Fault::Backoff);
     /// The store has shared locks, native or emulated.
     pub(crate) const READERS: Need = Need::Fault(Fault::Readers);
@@ -106,10 +106,6 @@ impl Need {
         let declared = |met: bool, why: &str| if met { Ok(()) } else { Err(why.to_owned()) };
         let offered = |condition: Condition| {
             harness.control().offers(condition).map_err(|why| format!("no {condition:?}: {why}"))
-        };
-        let is_built_in = || {
-            crate::shipped::LEAST.iter().any(|least| least.name == profile.name)
-                || crate::shipped::Deployment::of(harness).is_some()
         };
         match self {
             Need::Admin => declared(backend.facets().admin.is_some(), "the store offers no admin facet"),
@@ -173,9 +169,11 @@ impl Need {
             }
             Need::NATIVE_READERS => {
                 declared(profile.shared == Declared::Yes, "the store has no native shared mode")?;
+                let is_built_in = crate::shipped::LEAST.iter().any(|least| least.name == profile.name)
+                    || crate::shipped::Deployment::of(harness).is_some();
                 let why = "the store's shared mode may predate this rule, since it declares neither reader_keep_for nor grants_permits";
                 let is_current = profile.reader_keep_for == Declared::Yes || backend.facets().grants_permits;
-                declared(is_built_in() || is_current, why)
+                declared(is_built_in || is_current, why)
             }
             Need::READER_LIST => {
                 Need::NATIVE_READERS.met(harness, backend)?;
@@ -190,7 +188,7 @@ impl Need {
             Need::BACKOFF => {
                 let is_declared = harness.over_tcp().is_ok_and(|tcp| tcp.reconnects_with_backoff());
                 let why = "the harness does not say that the client reconnects with backoff";
-                declared(is_built_in() || is_declared, why)
+                declared(is_declared || crate::shipped::Deployment::is_ours(harness), why)
             }
             Need::READERS => declared(has_readers(backend), "the store has no shared locks"),
             Need::JITTER if harness.control().offers(jittery::JITTER).is_ok() => Ok(()),

@@ -161,7 +161,7 @@ pub trait OverTcp: Send + Sync {
     }
 
     /// Whether the client reconnects with backoff. Earlier releases did not ask for that, so `link/reconnects_back_off`
-    /// runs only if this is true.
+    /// runs for a third party's harness only if this is true.
     fn reconnects_with_backoff(&self) -> bool {
         false
     }

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use leasehold::{BackendContext, BackendError, LeaseBackend, StoreUrl, Watchdog};
+use leasehold::{BackendContext, BackendError, LeaseBackend, Registry, StoreUrl, Watchdog};
 use leasehold_conformance::proxy::{Framing, Proxy};
 use leasehold_conformance::{
     Capability, Case, Cleaned, FailureKind, Outcome, Row, Store, Suite, endurance, junit,
@@ -166,7 +166,10 @@ fn harness(url: StoreUrl, link: Result<Link, &'static str>) -> Store {
         Ok(link) => link,
         Err(why) => return store.without_a_link(why),
     };
+    // A third party's program may register further stores.
+    let is_built_in = Registry::default().schemes().any(|scheme| scheme == url.scheme());
     let store = store.over_tcp(server, move |context, addr| connect(url.clone().at(addr), context));
+    let store = if is_built_in { store.reconnecting_with_backoff() } else { store };
     // What a broken connection means is in no profile: a lease still runs out by its record.
     match profile {
         "postgres-advisory" => store.ending_with_connections(),

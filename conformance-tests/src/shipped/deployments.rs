@@ -101,22 +101,25 @@ const DEPLOYMENTS: &[Deployment] = &[
 ];
 
 impl Deployment {
-    /// The entry for a harness of this repository.
+    /// Whether the harness belongs to this repository.
     ///
-    /// A third party's harness may have the same name. It is told apart by its list of skipped cases, which earlier
-    /// releases required, or by having neither fault hooks nor a server of its own.
+    /// A third party's harness may have the name of one that does. It is told apart by its package, by its list of skipped
+    /// cases, which earlier releases required, or by having neither fault hooks nor a server of its own.
+    pub(crate) fn is_ours(harness: &dyn Harness) -> bool {
+        let workspace = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent();
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").map(std::path::PathBuf::from);
+        let folder = package.as_deref().and_then(std::path::Path::parent);
+        workspace.zip(folder).is_some_and(|(root, folder)| folder == root || folder == root.join("dev"))
+            && harness.ignored().is_empty()
+            && (harness.is_required() || harness.fault().is_some())
+    }
+
+    /// The entry for a harness of this repository.
     pub(crate) fn of(harness: &dyn Harness) -> Option<&'static Deployment> {
-        // A third party's harness may have the same name, but its package is not in this workspace.
-        let workspace = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent()?;
-        let package = std::path::PathBuf::from(std::env::var_os("CARGO_MANIFEST_DIR")?);
-        let is_ours =
-            package.parent().is_some_and(|folder| folder == workspace || folder == workspace.join("dev"))
-                && harness.ignored().is_empty()
-                && (harness.is_required() || harness.fault().is_some());
         let name = harness.name();
         let matches =
             |it: &&Deployment| it.name == name || (it.name.ends_with('-') && name.starts_with(it.name));
-        DEPLOYMENTS.iter().find(matches).filter(|_| is_ours)
+        DEPLOYMENTS.iter().find(matches).filter(|_| Self::is_ours(harness))
     }
 
     /// Fails with everything that the deployment no longer offers.

@@ -97,6 +97,17 @@ fn a_harness_of_an_earlier_release_is_not_held_to_backoff() {
 }
 
 #[test]
+fn the_profile_name_of_a_built_in_store_does_not_opt_in_to_backoff() {
+    let server = server::start().expect("a server");
+    let connect = |context: BackendContext, _| async move {
+        Ok(Arc::new(MemoryBackend::new(context)) as Arc<dyn LeaseBackend>)
+    };
+    let namesake = move || Store::of_any("memory", move |it| connect(it, server)).over_tcp(server, connect);
+    let (_, rows) = run(namesake, "link/reconnects_back_off");
+    assert!(matches!(&rows[0].outcome, Outcome::Ignored(why) if why.contains("backoff")), "{rows:?}");
+}
+
+#[test]
 fn a_driver_that_bypasses_the_proxy_is_a_harness_error() {
     let server = server::start().expect("a server");
     // Like a driver that asks its seed for the servers' addresses, and then uses those.

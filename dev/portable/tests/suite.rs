@@ -30,7 +30,9 @@ fn main() -> ExitCode {
 }
 
 fn redis(server: SocketAddr) -> Store {
-    Store::of_any("redis", move |context| connect(context, server)).over_tcp(server, connect)
+    Store::of_any("redis", move |context| connect(context, server))
+        .over_tcp(server, connect)
+        .reconnecting_with_backoff()
 }
 
 async fn connect(context: BackendContext, addr: SocketAddr) -> Result<Arc<dyn LeaseBackend>, BackendError> {

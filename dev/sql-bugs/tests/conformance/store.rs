@@ -32,4 +32,5 @@ fn in_namespace(namespace: &str, bugs: &[Bug]) -> Store {
     Store::of_any("plain-sql", move |context| connect(context, server))
         .over_tcp(server, connect_at)
         .in_several_requests()
+        .reconnecting_with_backoff()
 }
