@@ -35,8 +35,16 @@ async fn a_waiter_asks_again_if_too_little_of_its_grant_is_left() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_waiter_outlasts_six_slow_responses() {
+    let (client, calls) = client();
+    calls.set_times(Op::Acquire, Fate::LateReply(TTL * 9 / 10), 6);
+    let lease = client.lock("n").ttl(TTL).acquire().await.expect("a free name");
+    lease.ensure(TTL / 2).expect("the grant after the slow ones");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_short_grant_is_better_than_none() {
-    for (wait, attempts) in [(Duration::MAX, 4), (TTL / 2, 1), (Duration::ZERO, 1)] {
+    for (wait, attempts) in [(Duration::MAX, 7), (TTL / 2, 1), (Duration::ZERO, 1)] {
         let (client, calls) = client();
         calls.set(Op::Acquire, Fate::LateReply(TTL * 9 / 10));
         let _lease = client.lock("n").ttl(TTL).wait(wait).acquire().await.expect("a free name");

@@ -48,7 +48,7 @@ const SUBSCRIBE_GRACE: Duration = Duration::from_secs(1);
 /// How often a free name refuses the first waiter before it rejoins. A race explains one refusal, but hardly several.
 const REFUSED_TURNS_MAX: u32 = 3;
 /// How many late grants a wait retries. It then takes what is left of the next one, or learns that its TTL is too short.
-const LATE_GRANTS_MAX: u32 = 3;
+const LATE_GRANTS_MAX: u32 = 6;
 /// A long wait forgets them after this time without one. A refusal is no reason to: rivals on a slow link refuse each other with
 /// the grants that they are about to give back.
 const LATE_GRANTS_KEPT: Duration = Duration::from_secs(3_600);
