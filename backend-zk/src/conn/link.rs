@@ -442,10 +442,11 @@ impl Link {
 
 type Opened = Option<Result<Client, zookeeper_client::Error>>;
 
-/// When to connect again. A long pause ends early enough for one more try, which finds a server that has returned meanwhile.
+/// When to connect again. A long pause would hide a server's return, so two tries are due before the deadline: one that a
+/// slow link can still finish, and one at the last moment.
 fn next_try(now: BootTime, pause: Duration, give_up: BootTime) -> BootTime {
-    let last = give_up.before(SILENT_AFTER);
-    if now < last { (now + pause).min(last) } else { (now + pause).min(give_up) }
+    let due = [SILENT_AFTER, PAUSE].into_iter().map(|left| give_up.before(left)).find(|due| now < *due);
+    (now + pause).min(due.unwrap_or(give_up))
 }
 
 /// Follows the connections that the client makes for one session, until it is over.
@@ -469,11 +470,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_pause_leaves_time_for_one_more_try() {
+    fn a_long_pause_leaves_time_for_two_more_tries() {
         let (ms, at) = (Duration::from_millis, |ms: u64| BootTime::from_nanos(ms * 1_000_000));
         assert_eq!(next_try(at(1_000), ms(800), at(5_000)), at(1_800));
         assert_eq!(next_try(at(4_300), ms(800), at(5_000)), at(4_750));
-        assert_eq!(next_try(at(4_750), ms(800), at(5_000)), at(5_000));
+        assert_eq!(next_try(at(4_750), ms(800), at(5_000)), at(4_950));
+        assert_eq!(next_try(at(4_950), ms(800), at(5_000)), at(5_000));
         assert_eq!(next_try(at(4_750), ms(50), at(5_000)), at(4_800));
     }
 }
