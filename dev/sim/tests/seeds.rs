@@ -199,6 +199,12 @@ fn a_burst_of_callers_with_the_wrong_limit_is_refused_in_time() {
 }
 
 #[test]
+fn a_released_client_leaves_its_limit_in_use_until_a_native_waiter_wakes() {
+    let counts = passes(Scenario::Waiting, 179_918_858_899_997..179_918_858_899_998);
+    assert_eq!(counts.of("limit kept by a waiter that was not woken"), 1);
+}
+
+#[test]
 fn a_delayed_pause_does_not_outlast_its_reset_and_a_collection() {
     passes(Scenario::Waiting, 179_910_570_030_770..179_910_570_030_771);
 }

@@ -404,8 +404,27 @@ impl Liveness<'_> {
     fn limit_mismatch(&self, request: &Request) -> Checked {
         let mut present = self.rivals(request).filter(|other| self.overlaps(other, request));
         let has_reason = present.any(|other| other.limit != request.limit);
+        if !has_reason && self.is_limit_kept_by_sleeper(request) {
+            Counts::add("limit kept by a waiter that was not woken");
+            return Ok(());
+        }
         ensure!(has_reason, request.ended, "limit: {request} saw a limit that nobody used");
         Ok(())
+    }
+
+    /// Whether a released client has just held a permit under another limit, and its release has not woken a native waiter.
+    /// That waiter's entry keeps the other limit in use until it wakes.
+    fn is_limit_kept_by_sleeper(&self, request: &Request) -> bool {
+        self.rivals(request).any(|old| {
+            let unnoticed = old.ended..old.ended + self.bounds.unannounced;
+            let sleeps =
+                |it: &Request| it.is_native && it.began < old.ended && request.began < it.waited_until();
+            !old.is_native
+                && old.limit != request.limit
+                && old.served != NEVER
+                && unnoticed.contains(&request.began)
+                && self.rivals(request).any(sleeps)
+        })
     }
 
     /// Whether `other` may have been in the store while `request` waited.
