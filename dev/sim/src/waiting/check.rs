@@ -417,13 +417,17 @@ impl Liveness<'_> {
     fn is_limit_kept_by_sleeper(&self, request: &Request) -> bool {
         self.rivals(request).any(|old| {
             let unnoticed = old.ended..old.ended + self.bounds.unannounced;
-            let sleeps =
-                |it: &Request| it.is_native && it.began < old.ended && request.began < it.waited_until();
+            // The refusal follows its last look at the queue by the release of the guard.
+            let looked = request.ended.saturating_sub(self.bounds.round_trip * 4);
+            let sleeps = |it: &Request| it.is_native && it.began < old.ended && looked < it.waited_until();
+            let restored =
+                |it: &Request| it.limit == request.limit && (old.ended..looked).contains(&it.served);
             !old.is_native
                 && old.limit != request.limit
                 && old.served != NEVER
                 && unnoticed.contains(&request.began)
                 && self.rivals(request).any(sleeps)
+                && !self.rivals(request).any(restored)
         })
     }
 
