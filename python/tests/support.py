@@ -65,7 +65,7 @@ def tell(process, line=""):
 
 
 def await_line():
-    """`input()` for a script that gets a signal. Python would not handle one that came just before its read."""
+    """`input()` for a script that gets a signal. Python misses one that comes just before its read."""
     while not select.select([sys.stdin], [], [], 0.1)[0]:
         pass
     return input()
