@@ -18,11 +18,20 @@ static SERVER: LazyLock<MongoServer> = LazyLock::new(|| MongoServer::start(&[]).
 static SET: LazyLock<MongoSet> = LazyLock::new(|| MongoSet::start().expect("a replica set"));
 
 fn main() -> ExitCode {
-    let on = |is_set| move || suite(move || Box::new(Mongodb { is_set, namespace: "suite".to_owned() }));
     Deployments::default()
-        .with("mongodb", Tier::Full, on(false))
-        .with("mongodb-set", Tier::Full, on(true))
+        .with("mongodb", Tier::Full, || run(false))
+        .with("mongodb-set", Tier::Full, || run(true))
         .run()
+}
+
+fn run(is_set: bool) -> ExitCode {
+    // The first start installs the server, which can take longer than the suite allows for a connect.
+    if is_set {
+        LazyLock::force(&SET);
+    } else {
+        LazyLock::force(&SERVER);
+    }
+    suite(move || Box::new(Mongodb { is_set, namespace: "suite".to_owned() }))
 }
 
 fn seeded(servers: &[MongoServer]) -> MongodbConfig {
