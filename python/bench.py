@@ -90,7 +90,7 @@ async def async_rate(url: str, is_ours: bool, seconds: float = 0.4) -> float:
     return count / elapsed
 
 
-def contend(url: str, is_ours: bool, name: str, ready: Barrier, results: "Queue[list[float]]") -> None:
+def contend(url: str, is_ours: bool, name: str, ready: Barrier, results: Queue[list[float]]) -> None:
     client, waits = connect(url, is_ours), []
     with client.lock(new_name()):
         pass

@@ -10,17 +10,15 @@ import weakref
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
-from . import _cancel, _native, _stopping
+from . import _native, _stopping
 from ._errors import ConfigError, Lost
 from ._lease import Lease, acquired
 from ._release import grace_after, is_cancellation
 from ._request import Request
 from ._statement import Statement, exit_method, statement_of
 from ._wait import LoopBell, Overdue, await_call, loop_bell, wait
-
-T = TypeVar("T")
 
 # A context tells apart the requests that share a pool's thread.
 # Each variable has the IDs of the blocks whose names hash to it, so an entry copies few of the open ones.
@@ -68,7 +66,7 @@ def refuse_held(request: Request) -> None:
         )
 
 
-def finished(result: T) -> T:
+def finished[T](result: T) -> T:
     """Refuses the result of a function whose work would start only after the release."""
     if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise ConfigError("an awaitable or a generator would run without the lock: finish its work first")
@@ -126,7 +124,7 @@ class Block:
             self.held = await await_call(self._acquire)
             # Only a body that awaits can be cancelled, so the watch starts then.
             if task := self.task:
-                task.get_loop().call_soon(self._watch_loss, task, _cancel.count(task))
+                task.get_loop().call_soon(self._watch_loss, task, task.cancelling())
             return self._open(statement)
         except BaseException:
             self.abandon()
@@ -158,21 +156,13 @@ class Block:
 
     def _watch_loss(self, task: asyncio.Task[Any], earlier: int) -> None:
         def on_end() -> None:
-            if self.is_open() and call.result():
-                self._cancel_body(task, earlier)
+            if self.is_open() and call.result() and task.cancel():
+                self._cancelled_after = earlier
 
         if self.is_open():
             bell, call = self._watch = loop_bell(), self.held.ended(None, loop_bell().bell)
             # Deferred, because the task itself may be running when the bell is read.
             bell.watch(call, partial(task.get_loop().call_soon, on_end))
-
-    def _cancel_body(self, task: asyncio.Task[Any], earlier: int) -> None:
-        if not self.is_open() or task.done():
-            return
-        if _cancel.request(task):
-            self._cancelled_after = earlier
-        else:
-            task.get_loop().call_later(0.001, self._cancel_body, task, earlier)
 
     def leave(self, error: BaseException | None) -> None:
         try:
@@ -202,13 +192,11 @@ class Block:
             if not self._close(error):
                 return
             if task and self._cancelled_after is not None:
-                is_only_ours = _cancel.withdraw(task, self._cancelled_after)
+                is_only_ours = task.uncancel() <= self._cancelled_after
                 if is_only_ours and isinstance(error, asyncio.CancelledError):
                     error = None
             # A coroutine that is being closed may not await.
             if not isinstance(error, GeneratorExit):
-                if isinstance(error, asyncio.CancelledError):
-                    _cancel.unwinding.add(task)
                 await await_call(partial(self._complete, error is None), grace_after(error))
         except Overdue:
             pass
@@ -216,7 +204,6 @@ class Block:
             if self._note_loss(error):
                 raise
         finally:
-            _cancel.unwinding.discard(task)
             self.abandon()
 
     def _close(self, error: BaseException | None) -> bool:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from datetime import datetime
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import Any, Literal, TypedDict, Unpack
 
 from . import _native, _overrun, _unfinished
 from ._block import open_blocks
@@ -22,9 +22,6 @@ from ._release import eager, giving_way, grace_of_caller
 from ._request import Name, Request
 from ._stopping import flush_timeout
 from ._wait import await_call, forward_warnings, wait
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 _clients: weakref.WeakSet[Client] = weakref.WeakSet()
 # Clients that were collected before their writes had finished. The exit waits for them too.

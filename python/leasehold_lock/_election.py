@@ -2,15 +2,13 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ._block import Block, finished, refuse_held
 from ._errors import Lost
 from ._lease import Lease
 from ._request import Request
 from ._wait import await_call, wait
-
-T = TypeVar("T")
 
 
 class Leader(NamedTuple):
@@ -26,15 +24,15 @@ class Election:
     def __init__(self, request: Request) -> None:
         self._request = request
 
-    def __reduce__(self) -> tuple[type["Election"], tuple[Request]]:
+    def __reduce__(self) -> tuple[type[Election], tuple[Request]]:
         refuse_held(self._request)
         return Election, (self._request,)
 
-    def __copy__(self) -> "Election":
+    def __copy__(self) -> Election:
         # `copy.copy` would otherwise refuse a leader's election too.
         return Election(self._request)
 
-    def run(self, work: Callable[[Lease], T]) -> T:
+    def run[T](self, work: Callable[[Lease], T]) -> T:
         """Calls `work` as the leader, and again in a later term after a loss. Resigns when it returns.
 
         Raises `Closed` once the client is closed.
@@ -49,7 +47,7 @@ class Election:
                 if not block.was_lost:
                     raise
 
-    async def arun(self, work: Callable[[Lease], Awaitable[T]]) -> T:
+    async def arun[T](self, work: Callable[[Lease], Awaitable[T]]) -> T:
         """The async form of `run`. A loss cancels `work`."""
         session = self._request.session()
         while True:

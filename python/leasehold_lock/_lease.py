@@ -6,7 +6,7 @@ import threading
 from collections.abc import Coroutine
 from datetime import timedelta
 from functools import partial
-from typing import Any, NoReturn, TypeAlias
+from typing import Any, NoReturn
 
 from . import _native, _overrun, _stopping
 from ._errors import ConfigError
@@ -14,7 +14,8 @@ from ._release import eager, giving_way, grace_of_caller
 from ._request import Request
 from ._wait import await_call, forward_warnings, wait
 
-Duration: TypeAlias = float | timedelta
+# A `type` statement would break `isinstance(value, Duration)`.
+Duration = float | timedelta
 
 # The unreleased leases of `Lock.acquire`, which stay held even if their callers drop them. Each has its
 # thread, and the request that keeps its client for the exit.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack, ExitStack
 from functools import partial, wraps
 from types import FrameType
-from typing import Any, NamedTuple, TypeVar, cast
+from typing import Any, NamedTuple, cast
 
 from . import _native
 from ._block import Block, acquiring, enclosing_blocks, enclosing_leases, finished, refuse_held
@@ -22,8 +22,6 @@ from ._lease import AcquiredLease, Duration, Lease
 from ._request import Request
 from ._statement import exit_method, statement_of
 from ._wait import await_call, wait
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 
 class Waiter(NamedTuple):
@@ -95,7 +93,7 @@ class Lock:
         found = await await_call(partial(self._request.session().waiters, self._request.options))
         return None if found is None else [Waiter(*fields) for fields in found]
 
-    def __call__(self, work: F) -> F:
+    def __call__[F: Callable[..., Any]](self, work: F) -> F:
         """Decorates `work`, so that each call runs in a block of this lock, with unchanged arguments."""
         if not callable(work):
             raise ConfigError("a lock decorates a function: put it below `@classmethod` or `@property`")

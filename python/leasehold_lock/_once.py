@@ -5,7 +5,7 @@ import functools
 import inspect
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, Protocol, TypeVar, overload
 
 from . import _native
@@ -19,7 +19,7 @@ S = TypeVar("S")
 T = TypeVar("T")
 
 
-class Skipped(str, enum.Enum):
+class Skipped(str, enum.Enum):  # noqa: UP042 (`StrEnum` would change `str(SKIPPED)`)
     """The type of `SKIPPED`. It is a string, so that a task queue can store it as a result."""
 
     SKIPPED = "skipped"
@@ -102,7 +102,7 @@ def keyed(key: Callable[..., str], forget_after: object, /, *args: object, **kwa
 def _leading_arguments(block: Block) -> tuple[object, ...]:
     if (period := block.held.period()) is None:
         return (block.lease,)
-    start, end = (datetime.fromtimestamp(ms / 1000, timezone.utc) for ms in period[1:])
+    start, end = (datetime.fromtimestamp(ms / 1000, UTC) for ms in period[1:])
     return block.lease, Period(period[0], start, end)
 
 
@@ -115,7 +115,7 @@ def _signature(work: Callable[..., Any], leading: int) -> tuple[int, inspect.Sig
         position = int(first in ("self", "cls") or (first, second) == ("task", "lease"))
         rest = inspect.signature(functools.partial(work, *[None] * (position + leading)))
         return position, rest.replace(parameters=[*parameters[:position], *rest.parameters.values()])
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ConfigError(
             "a job is a function that takes the lease first, or after `self`, and then a period if it has one"
         ) from None

@@ -7,13 +7,11 @@ import sys
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import partial, update_wrapper, wraps
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from . import _stopping
 from ._errors import Error
 from ._wait import Overdue
-
-F = TypeVar("F", bound=Callable[..., Coroutine[Any, Any, None]])
 
 # For how many seconds a cancelled caller waits for a release. That then continues in the background.
 _GRACE = 1.0
@@ -77,7 +75,7 @@ class _EagerMethod:
         return bound
 
 
-def eager(method: F) -> F:
+def eager[F: Callable[..., Coroutine[Any, Any, None]]](method: F) -> F:
     """Lets a method that returns a coroutine pass for `async def`, which frameworks test for.
 
     Unlike the coroutine, the method sees its caller's exception even under `asyncio.shield` or `wait_for`.

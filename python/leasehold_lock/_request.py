@@ -2,12 +2,12 @@
 
 import inspect
 from collections.abc import Callable, Mapping
-from typing import Any, TypeAlias, cast
+from typing import Any, cast
 
 from . import _native
 from ._errors import ConfigError
 
-Name: TypeAlias = str | Callable[..., str]
+type Name = str | Callable[..., str]
 
 
 class Request:
@@ -45,7 +45,7 @@ class Request:
             raise ConfigError("only a decorator's name can be a function: pass a str")
         return self._options
 
-    def for_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> "Request":
+    def for_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Request:
         """The request of one call of a decorated function."""
         return (
             Request(self.session, self._name_of(*args, **kwargs), self._keywords) if self._name_of else self

@@ -13,15 +13,13 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeAlias, TypeVar, cast
+from typing import Any, cast
 
-F = TypeVar("F", bound=Callable[..., Any])
 # Always weak, because a traceback keeps the variables of its frames.
-Statement: TypeAlias = "weakref.ref[Any]"
+type Statement = weakref.ref[Any]
 
-# The instructions that look `__exit__` up, from Python 3.10 to 3.14. Other callers may drop it early.
-_NAMES = "SETUP_WITH", "BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL"
-_LOOKUPS = {opcode.opmap[name] for name in _NAMES if name in opcode.opmap}
+# The instruction that looks `__exit__` up, unless a later Python renames it. Other callers may drop it early.
+_LOOKUP = opcode.opmap.get("LOAD_SPECIAL")
 
 _beginning = threading.local()
 
@@ -35,12 +33,12 @@ class _Exit:
             return self._method
         # Unlike a bound method, a partial stays on the caller's stack until its call returns.
         bound, frame = partial(self._method, manager), sys._getframe(1)
-        if frame.f_code.co_code[frame.f_lasti] in _LOOKUPS:
+        if frame.f_code.co_code[frame.f_lasti] == _LOOKUP:
             _beginning.statement = weakref.ref(bound)
         return bound
 
 
-def exit_method(method: F) -> F:
+def exit_method[F: Callable[..., Any]](method: F) -> F:
     """Decorates `__exit__` or `__aexit__`, so that `statement_of` works."""
     return cast(F, _Exit(method))
 

@@ -11,12 +11,9 @@ import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from . import _native, _stopping
 from ._errors import ConfigError
-
-T = TypeVar("T")
 
 # A wait passes warnings on at least this often, in seconds.
 _LOG_INTERVAL = 1.0
@@ -58,7 +55,7 @@ def _sleeper(descriptor: int) -> Callable[[], object]:
     return partial(poller.poll, _LOG_INTERVAL * 1000)
 
 
-def wait(start: Callable[[_native.Bell], _native.Call[T]], grace: float | None = None) -> T:
+def wait[T](start: Callable[[_native.Bell], _native.Call[T]], grace: float | None = None) -> T:
     """Blocks this thread or greenlet until the call ends. An exception, such as Ctrl-C, cancels it.
 
     So does the end of `grace`, which is noticed within `_LOG_INTERVAL` and raises `Overdue`.
@@ -136,7 +133,7 @@ def loop_bell() -> LoopBell:
     return found
 
 
-async def await_call(start: Callable[[_native.Bell], _native.Call[T]], grace: float | None = None) -> T:
+async def await_call[T](start: Callable[[_native.Bell], _native.Call[T]], grace: float | None = None) -> T:
     """Suspends this task until the call ends, or raises `Overdue` after `grace` seconds.
 
     A cancellation does not shorten `grace`, because anyio cancels a task again at each await.

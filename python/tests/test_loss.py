@@ -1,7 +1,6 @@
 """Forced releases, outages and limits, and how a block learns of them."""
 
 import asyncio
-import sys
 import time
 from contextlib import closing, contextmanager
 from datetime import timedelta
@@ -10,8 +9,6 @@ import pytest
 from support import LIMIT, SOON, TTL, Proxy, force_release, is_free, spawn, together, until
 
 import leasehold_lock as lh
-
-counts_cancellations = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs Task.uncancel")
 
 
 @contextmanager
@@ -226,7 +223,6 @@ def test_an_outer_cancellation_wins_over_a_loss(memory, name):
         asyncio.run(main())
 
 
-@counts_cancellations
 def test_asyncio_timeout_works_inside_around_and_after_a_loss(memory, name):
     async def main():
         with pytest.raises(TimeoutError):

@@ -3,7 +3,7 @@
 import asyncio
 import inspect
 import json
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 from zoneinfo import ZoneInfo
 
 import pytest
@@ -23,7 +23,7 @@ def test_once_per_duration(connect, url, name):
         return connect(url).once_per(name, DECADE)(period_of)()
 
     [period] = [result for result in together(attempt, range(3)) if result is not lh.SKIPPED]
-    assert period.start <= datetime.now(timezone.utc) < period.end == period.start + DECADE
+    assert period.start <= datetime.now(UTC) < period.end == period.start + DECADE
     assert period.label == period.start.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
@@ -53,11 +53,11 @@ def test_a_job_runs_again_in_the_next_period(memory, name):
 )
 def test_once_per_calendar(memory, name, unit, label):
     job = memory.once_per(name, unit, tz="Asia/Kathmandu")(period_of)
-    before = datetime.now(timezone.utc)
+    before = datetime.now(UTC)
     period, again = job(), job()
     start = period.start.astimezone(ZoneInfo("Asia/Kathmandu"))
     assert period.label == start.strftime(label) and start.minute == 0
-    assert period.start <= datetime.now(timezone.utc) and before < period.end
+    assert period.start <= datetime.now(UTC) and before < period.end
     assert again is lh.SKIPPED or again.start == period.end
 
 

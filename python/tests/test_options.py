@@ -3,7 +3,7 @@
 import queue
 import threading
 from contextlib import closing
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from support import LIMIT, SOON, Proxy, hear, is_free, script, until
@@ -18,7 +18,7 @@ def test_min_hold_and_permits(memory, name):
 
 
 def test_deadline(memory, name):
-    with memory.lock(name, ttl=600, deadline=datetime.now(timezone.utc) + timedelta(minutes=1)) as lease:
+    with memory.lock(name, ttl=600, deadline=datetime.now(UTC) + timedelta(minutes=1)) as lease:
         assert 0 < lease.remaining <= 60
 
 
@@ -37,7 +37,7 @@ def test_a_fixed_lease_ends_after_its_ttl(memory, name):
 @pytest.mark.parametrize("limit", ["max_hold", "progress_every", "deadline"])
 def test_on_overrun_is_called_while_the_work_hangs(memory, name, limit):
     calls = queue.Queue()
-    value = datetime.now(timezone.utc) + timedelta(seconds=1) if limit == "deadline" else SOON
+    value = datetime.now(UTC) + timedelta(seconds=1) if limit == "deadline" else SOON
     lock = memory.lock(name, on_overrun=lambda *args: calls.put(args), **{limit: value})
     with pytest.raises(lh.Lost), lock as lease:
         told = calls.get(timeout=LIMIT)
@@ -80,7 +80,7 @@ def test_the_exit_waits_for_on_overrun():
 
 def test_at_selects_the_period(memory, name):
     job = memory.once_per(name, "day", tz="UTC", at=lambda due: due)(lambda _, period, due: period.start.day)
-    days = [job(datetime(2020, 5, day, 12, tzinfo=timezone.utc)) for day in (1, 1, 2)]
+    days = [job(datetime(2020, 5, day, 12, tzinfo=UTC)) for day in (1, 1, 2)]
     assert days == [1, lh.SKIPPED, 2]
     with pytest.raises(lh.ConfigError, match="time zone"):
         job(datetime(2020, 5, 3))

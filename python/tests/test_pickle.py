@@ -3,7 +3,7 @@
 import asyncio
 import copy
 import pickle
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from support import is_free, run
@@ -18,7 +18,7 @@ def sent(value: object):
 
 
 def due() -> datetime:
-    return datetime(2024, 5, 1, 23, 30, tzinfo=timezone.utc)
+    return datetime(2024, 5, 1, 23, 30, tzinfo=UTC)
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=str)
@@ -61,7 +61,7 @@ def test_an_election_is_refused_only_while_it_leads(memory, name) -> None:
 def test_jobs_keep_their_periods_and_keys(memory, name) -> None:
     daily = memory.once_per(name, "day", tz="Asia/Tokyo", offset=9 * 3600, at=due)
     period = sent(daily)(lambda _, period: period)()
-    assert period.start == datetime(2024, 4, 30, 15, tzinfo=timezone.utc)
+    assert period.start == datetime(2024, 4, 30, 15, tzinfo=UTC)
     assert daily(lambda _, period: period)() is lh.SKIPPED
     keyed = memory.once_for(f"{name}/keyed", key=str, forget_after=600)
     assert [once(lambda _, key: key)(7) for once in (sent(keyed), keyed)] == [7, lh.SKIPPED]

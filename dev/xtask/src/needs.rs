@@ -83,22 +83,20 @@ pub(crate) fn install_for_dist() -> Result<String, String> {
     install_missing(&packages, can_install())
 }
 
-/// Checks for a Python that can make the virtual environment of `tier`, and installs Debian's if there is none.
+/// Checks for a Python that can make the tests' virtual environments. Debian's is too old to be installed instead.
 ///
 /// # Errors
-/// As [`install`], or the version that is needed.
-pub(crate) fn python(tier: Tier) -> Result<(), String> {
-    // The pinned frameworks need a later version than the package.
-    let minor = if tier == Tier::Default { 10 } else { 11 };
-    let probe = format!("import ensurepip, sys, venv; sys.exit(sys.version_info < (3, {minor}))");
-    let works =
-        || Command::new("python3").args(["-c", &probe]).output().is_ok_and(|out| out.status.success());
-    if works() {
-        return Ok(());
+/// The version that is needed.
+pub(crate) fn python() -> Result<(), String> {
+    let version = include_str!("../../../.python-version").trim();
+    let probe =
+        format!("import ensurepip, sys, venv; sys.exit(sys.version_info < ({}))", version.replace('.', ","));
+    match Command::new("python3").args(["-c", &probe]).output().is_ok_and(|out| out.status.success()) {
+        true => Ok(()),
+        false => Err(format!(
+            "python3 must be Python {version} or later, with venv: install it, and put it first in PATH"
+        )),
     }
-    let need = format!("python3 must be Python 3.{minor} or later, with venv");
-    install_missing(&["python3", "python3-venv"], can_install()).map_err(|why| format!("{need}: {why}"))?;
-    if works() { Ok(()) } else { Err(need) }
 }
 
 fn can_install() -> bool {

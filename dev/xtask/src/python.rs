@@ -64,7 +64,7 @@ pub(crate) fn full_tier(turn: &Turn<'_>) -> Result<Done, String> {
 
 /// Runs the tests and the manual of [`RELEASED`] against the working tree's package.
 pub(crate) fn released(turn: &Turn<'_>) -> Result<Counts, String> {
-    needs::python(Tier::Full)?;
+    needs::python()?;
     let (scratch, mut export) = (Scratch::new(), Command::new("sh"));
     // Without the released package, which the tests would import instead.
     let script = r#"git archive "$0" python/tests python/pyproject.toml docs | tar -xC "$1""#;
@@ -183,7 +183,7 @@ impl<'a> Pytest<'a> {
 
 /// `cargo xtask bench python`.
 pub(crate) fn bench(args: &[&str]) -> Outcome {
-    needs::python(Tier::Full)?;
+    needs::python()?;
     let steps = Steps { mark: &Marked::new("bench"), until: Instant::now() + BENCH_BUILD_LIMIT };
     let mut python = steps.tools(Tier::Full)?.command("python");
     let cargo = Cargo::new("build").args(["--profile=wheel", "-p", PACKAGE]);

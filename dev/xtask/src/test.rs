@@ -100,7 +100,7 @@ fn prepare(options: &Options, parts: &[&Part], targets: &Targets) -> Outcome {
     if options.packages.is_empty() {
         preflight::check(options.tier)?;
     }
-    parts.iter().filter(|part| part.needs_python).map(|part| part.tier).max().map_or(Ok(()), needs::python)
+    if parts.iter().any(|part| part.needs_python) { needs::python() } else { Ok(()) }
 }
 
 const NOT_IN_TIER: &str = "these packages have no test in this tier: add --full";

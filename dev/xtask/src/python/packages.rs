@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
-use leasehold_testkit::{Scratch, Tier};
+use leasehold_testkit::Scratch;
 
 use super::{Steps, Venv, builds, files_in, source};
 use crate::cargo::root;
@@ -62,7 +62,7 @@ pub(crate) fn wheel(turn: &Turn<'_>) -> Result<Done, String> {
 /// Builds the sdist in `folder`, and from it a manylinux2014 wheel, which it audits and runs without Rust. Returns the file
 /// names of the wheel and the sdist.
 pub(crate) fn distributions(folder: &Path, mark: &Marked, until: Instant) -> Result<[String; 2], String> {
-    needs::python(Tier::Full)?;
+    needs::python()?;
     let steps = Steps { mark, until };
     let tools = steps.environment("dist", &[source().join("requirements-dist.txt")])?;
     let stem = format!("leasehold_lock-{}", env!("CARGO_PKG_VERSION"));
@@ -82,7 +82,7 @@ pub(crate) fn distributions(folder: &Path, mark: &Marked, until: Instant) -> Res
     build.arg(super::WHEEL_FEATURES);
     steps.run("maturin", build)?;
 
-    let (files, start) = (files_in(folder)?, format!("{stem}-cp310-abi3-manylinux2014_"));
+    let (files, start) = (files_in(folder)?, format!("{stem}-cp315-abi3-manylinux2014_"));
     let wheel =
         files.iter().filter_map(|file| file.file_name()?.to_str()).find(|name| name.starts_with(&start));
     let wheel = wheel.ok_or_else(|| format!("expected a wheel named {start}…, got {files:?}"))?.to_owned();
