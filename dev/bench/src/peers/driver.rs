@@ -55,7 +55,7 @@ impl Driver {
             build(Command::new("mvn").args(["-q", "-B", "dependency:build-classpath", &output]))?;
         }
         let mut java = Command::new("java");
-        java.args(["-Xms1g", "-XX:+UseParallelGC", "-Dslf4j.internal.verbosity=ERROR", "-cp"]);
+        java.args(["--source=25", "-Xms1g", "-XX:+UseParallelGC", "-Dslf4j.internal.verbosity=ERROR", "-cp"]);
         Self::start(java.arg(std::fs::read_to_string(list)?.trim()).arg(sources().join("Peers.java")))
     }
 
