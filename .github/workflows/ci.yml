@@ -19,11 +19,19 @@ jobs:
     timeout-minutes: 90
     # The tests install Debian's servers, make namespaces, and need a PID 1 that reaps orphans.
     container:
-      image: rust:1.95-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged --shm-size=4g
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: dtolnay/rust-toolchain@master
+        with:
+          toolchain: "1.100"
+          components: clippy, rustfmt
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: Swatinem/rust-cache@v2
       - run: bash .ci/run
 

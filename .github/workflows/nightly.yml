@@ -39,7 +39,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     container:
-      image: rust:1.95-bookworm
+      image: python:3.15-bookworm
       options: --init --privileged --shm-size=4g
     steps:
       - uses: actions/checkout@v4
@@ -47,11 +47,19 @@ jobs:
           # The compatibility checks build earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: dtolnay/rust-toolchain@master
+        with:
+          toolchain: "1.100"
+          components: clippy, rustfmt
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v2
       - if: matrix.parts == 'versions'
         uses: actions/setup-go@v5
         with:
-          go-version: stable
+          go-version: "1.27"
           cache: false
       - if: matrix.parts == 'versions'
         run: apt-get update && apt-get install -y maven
@@ -61,11 +69,3 @@ jobs:
         with:
           name: test-output ${{ matrix.parts }}
           path: target/test-output
-
-  oldest-rust:
-    runs-on: ubuntu-24.04
-    container: rust:1.94-bookworm
-    steps:
-      - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install -y protobuf-compiler libprotobuf-dev
-      - run: cargo check --locked -p leasehold-cli -p leasehold-http --all-features

@@ -44,9 +44,9 @@ impl Store {
         });
         let gets: Vec<GetResponse> = gets.collect();
         let (mut records, mut waiting) = (HashMap::new(), HashMap::new());
-        for (span, pair) in spans.iter().zip(gets.chunks_exact(2)) {
-            records.extend(pair[0].kvs().iter().map(|kv| (kv.key(), kv)));
-            waiting.extend(span.waiting(&self.keys, &pair[1]));
+        for (span, [held, queued]) in spans.iter().zip(gets.as_chunks().0) {
+            records.extend(held.kvs().iter().map(|kv| (kv.key(), kv)));
+            waiting.extend(span.waiting(&self.keys, queued));
         }
         let inspect = |name: &LeaseName| -> Result<Inspection, BackendError> {
             let mut inspection = match records.get(self.keys.lease(name).as_bytes()) {

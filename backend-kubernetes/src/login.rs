@@ -68,7 +68,7 @@ impl Login {
         embed_certificate(user)?;
         let user = json!(config.auth_info);
         // This also finds a certificate that has been replaced before its key.
-        let shared = Some(client(config.clone())?).filter(|_| has_provider);
+        let shared = has_provider.then_some(client(config.clone())?);
         Ok(Login { config, user, token, is_from_plugin: exec.is_some(), renew_in, shared })
     }
 

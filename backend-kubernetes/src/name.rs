@@ -15,7 +15,7 @@ pub fn object_name(key: &str) -> String {
         None => META.to_owned(),
         Some(("lease", name)) if is_plain(name) => name.to_owned(),
         // Each record contains its key, which exposes a collision.
-        Some((kind, name)) => format!("leasehold-{kind}-{:.32x}", Sha256::digest(name)),
+        Some((kind, name)) => format!("leasehold-{kind}-{}", hex::encode(&Sha256::digest(name)[..16])),
     }
 }
 

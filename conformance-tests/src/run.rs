@@ -382,7 +382,7 @@ impl Run {
             _ if hung => Some(before + 1),
             _ => Some(0),
         };
-        let before = self.hung.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        let before = self.hung.try_update(Ordering::Relaxed, Ordering::Relaxed, count);
         if hung && before == Ok(HUNG_IN_A_ROW_MAX - 1) {
             let text =
                 format!("{HUNG_IN_A_ROW_MAX} cases in a row were stopped by force: the run ends here\n");

@@ -200,7 +200,7 @@ impl RuleState {
         let one_less = |left: u64| left.checked_sub(1);
         self.when.what == what
             && self.when.matches(message)
-            && self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok()
+            && self.left.try_update(Ordering::SeqCst, Ordering::SeqCst, one_less).is_ok()
     }
 
     /// Gives back a request whose reply will never come.

@@ -90,7 +90,7 @@ impl Conn {
         let (now, long) = (now.as_nanos(), HUNG_AFTER.as_nanos() as u64 * 10);
         // What was asked long ago and dropped says nothing any more.
         let begin = |since: u64| (since == 0 || since.saturating_add(long) < now).then_some(now);
-        let _ = self.waiting.fetch_update(Ordering::AcqRel, Ordering::Acquire, begin);
+        let _ = self.waiting.try_update(Ordering::AcqRel, Ordering::Acquire, begin);
     }
 
     /// Something came from it.

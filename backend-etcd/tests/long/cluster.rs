@@ -80,7 +80,7 @@ async fn disturbed(cluster: &EtcdCluster, first: usize, disturb: impl AsyncFnOnc
         let (backend, acquires, failures) = (backend.clone(), Arc::clone(&acquires), Arc::clone(&failures));
         tokio::spawn(async move {
             // A new name each time: one whose release got no answer stays taken for a ttl.
-            for n in 0_u64.. {
+            for n in 0..u64::MAX {
                 match try_attempt(&backend, &request(&format!("pair {n}"), HELD)).await {
                     Ok(Attempt::Granted(grant)) => {
                         acquires.fetch_add(1, Ordering::Relaxed);

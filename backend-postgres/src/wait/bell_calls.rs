@@ -74,7 +74,7 @@ impl Store {
             Ok(Err(failure)) => failure.spoiled,
             Err(_) => Spoiled::All,
         };
-        bell.taken = Some(taken).filter(|_| spoiled == Spoiled::No);
+        bell.taken = (spoiled == Spoiled::No).then_some(taken);
         if spoiled == Spoiled::All {
             self.give_up_idle();
         }

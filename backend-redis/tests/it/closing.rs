@@ -45,7 +45,7 @@ async fn a_closed_store_has_nothing_open_whatever_was_under_way() {
 
 /// Cuts every connection again and again. The pauses grow, so that a handshake fits into one on a busy machine too.
 async fn cutting(proxy: &Proxy) {
-    for cut in 4.. {
+    for cut in 4..u32::MAX {
         tokio::time::sleep(CUT_EVERY * cut / 4).await;
         proxy.cut();
     }

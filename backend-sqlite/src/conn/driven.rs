@@ -87,6 +87,7 @@ mod tests {
     /// Takes a job over when it is dropped, as a call does.
     struct Wants(Weak<Driven>, Handle);
 
+    #[expect(clippy::manual_noop_waker, reason = "the test is about its drop")]
     impl std::task::Wake for Wants {
         fn wake(self: Arc<Self>) {}
     }

@@ -55,7 +55,7 @@ fn child() {
             "churn" => {
                 let (_watchdog, client) = client(&path).await;
                 println!("ready");
-                for n in 0u64.. {
+                for n in 0..u64::MAX {
                     let lease =
                         client.acquire(&name("n"), &settings(KILL_TTL), Wait::Forever).await.expect("held");
                     tokio::time::sleep(Duration::from_micros(n % 7 * 900)).await;

@@ -148,7 +148,7 @@ impl Pool {
         loop {
             let class = self.class(op, key)?;
             let add = |used: usize| Some(used + bytes).filter(|used| *used <= PATH_BYTES_MAX);
-            if class.path_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok() {
+            if class.path_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok() {
                 return Ok(Arc::new(Seat { key, class, bytes }));
             }
             key.lane += 1;

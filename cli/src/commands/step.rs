@@ -232,7 +232,7 @@ fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
 fn hash(token: Token, argv: &[OsString]) -> String {
     let salted = Sha256::new_with_prefix(token.get().to_be_bytes());
     let hash = argv.iter().fold(salted, |hash, word| hash.chain_update(word.as_bytes()).chain_update([0]));
-    format!("{:x}", hash.finalize())
+    hex::encode(hash.finalize())
 }
 
 /// The command as earlier versions recorded it.
@@ -245,5 +245,19 @@ fn split(record: &[u8]) -> (&[u8], &[u8]) {
     match record.iter().position(|byte| *byte == b'\n') {
         Some(end) => (&record[..end], &record[end + 1..]),
         None => (record, &[]),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hash_of_a_command_keeps_its_stored_form() {
+        let token = Token::new(7).expect("a token");
+        assert_eq!(
+            hash(token, &["echo".into(), "hi".into()]),
+            "bc3c34c52c33ed246271cf2004ce5acc77ad62ee9f3a5c08cb162605083e775f"
+        );
     }
 }

@@ -174,13 +174,13 @@ impl Run {
         &self,
         number: u32,
         tree: impl ValueTree<Value = Sequence>,
-        failed: (Vec<Call>, Failed),
+        (calls, failed): (Vec<Call>, Failed),
     ) -> Failed {
         let again = async |shorter: Sequence| {
-            let calls = shorter.1.clone();
+            let calls = shorter.1.clone().into();
             run(&self.bench, &self.nodes, shorter).await.map(drop).map_err(|failed| (calls, failed))
         };
-        shortest(self.seed, number, tree, failed, again).await
+        shortest(self.seed, number, tree, (calls.into(), failed), again).await
     }
 }
 
@@ -283,8 +283,8 @@ pub(super) async fn shortest<T: ValueTree, C: std::fmt::Debug>(
     seed: u64,
     number: u32,
     mut tree: T,
-    mut best: (Vec<C>, Failed),
-    again: impl AsyncFn(T::Value) -> Result<(), (Vec<C>, Failed)>,
+    mut best: (Box<[C]>, Failed),
+    again: impl AsyncFn(T::Value) -> Result<(), (Box<[C]>, Failed)>,
 ) -> Failed {
     let started = Instant::now();
     let mut smaller = tree.simplify();

@@ -368,6 +368,7 @@ struct Task {
     _future: Mutex<Option<Pin<Box<dyn Future<Output = ()> + Send>>>>,
 }
 
+#[expect(clippy::manual_noop_waker, reason = "the test is about its drop")]
 impl Wake for Task {
     fn wake(self: Arc<Self>) {}
 }

@@ -44,7 +44,7 @@ impl Life {
         // A call takes its time.
         tokio::task::yield_now().await;
         let one_less = |left: usize| left.checked_sub(1);
-        if self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_err() {
+        if self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_err() {
             self.died.notify_one();
             drop(self.frozen.acquire().await);
         }

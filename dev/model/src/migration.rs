@@ -513,7 +513,7 @@ impl Scope {
                 } else {
                     state.went_back |= Some(token) <= state.highest;
                     // Only readers are compared with it, and it would multiply the states of scopes without them.
-                    state.written = state.written.max(Some(token).filter(|_| self.readers != 0));
+                    state.written = state.written.max((self.readers != 0).then_some(token));
                 }
                 state.highest = state.highest.max(Some(token));
                 // As in the target, a detached lease has no presence, and its holder follows nowhere.

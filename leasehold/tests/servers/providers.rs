@@ -10,6 +10,7 @@ use leasehold_testkit::own_process;
 use leasehold_testkit::tls::Pki;
 
 #[tokio::test]
+#[expect(deprecated, reason = "ring is the only provider of this build")]
 async fn an_installed_provider_without_cipher_suites_is_reported() {
     own_process!();
     CryptoProvider { cipher_suites: Vec::new(), ..ring::default_provider() }

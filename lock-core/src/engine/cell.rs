@@ -453,7 +453,7 @@ impl LeaseCell {
 
     /// Moves the deadline to `until` if that is earlier.
     pub(crate) fn shorten(&self, until: BootTime) {
-        let _ = self.deadline.fetch_update(Ordering::AcqRel, Ordering::Acquire, |now| {
+        let _ = self.deadline.try_update(Ordering::AcqRel, Ordering::Acquire, |now| {
             (now != 0 && until.as_nanos() < now).then_some(until.as_nanos().max(1))
         });
     }

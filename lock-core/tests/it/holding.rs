@@ -233,7 +233,7 @@ fn a_store_that_forgot_its_tokens_is_asked_once_more_with_a_floor() {
     // Forgets once: the second answer honours the floor.
     let lies = AtomicUsize::new(1);
     *backend.token.lock().expect("hook") = Some(Box::new(move |token| {
-        let lie = lies.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
+        let lie = lies.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1)).is_ok();
         if lie { seen } else { token }
     }));
     let second =

@@ -28,7 +28,7 @@ pub(crate) fn settings(args: &RunArgs) -> Result<Settings, Failure> {
     let info = HolderInfo::new(owner, crate::output::show::with_place(&args.meta)).map_err(Failure::usage)?;
     let is_recorded = Place::is_auto(args.history.as_deref());
     // A healthy lease is not renewed beyond its limit, which must not pass for a dead host.
-    let ttl = Some(args.ttl).filter(|_| args.max_hold.is_none() && super::progress::limit(args).is_none());
+    let ttl = (args.max_hold.is_none() && super::progress::limit(args).is_none()).then_some(args.ttl);
     let (listens, stops) = (Some(args.on_revoke.is_some()), Some(args.on_lost != OnLost::Warn));
     let info = Marks { ttl, listens, stops, is_recorded }.added_to(info);
     let mut settings =

@@ -107,7 +107,7 @@ impl Progress {
 
     /// Tells the lease of every sign.
     pub(super) async fn tell(&self, lease: &Lease, context: &BackendContext) -> Infallible {
-        let Some((signs, every)) = &self.signs else { return std::future::pending().await };
+        let Some((signs, every)) = &self.signs else { std::future::pending::<!>().await };
         let mut before = None;
         loop {
             let look = context.sleep(poll_interval(*every));
@@ -135,7 +135,7 @@ impl Progress {
 
     /// Writes progress to the store. Separate from [`Progress::tell`], which a slow store must not delay.
     pub(super) async fn publish(&self, lease: &Lease, context: &BackendContext) -> Infallible {
-        let Some((_, every)) = &self.signs else { return std::future::pending().await };
+        let Some((_, every)) = &self.signs else { std::future::pending::<!>().await };
         for count in 1_u64.. {
             self.unpublished.notified().await;
             match lease.publish_progress(&count.to_string()).await {

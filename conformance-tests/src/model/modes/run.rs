@@ -127,9 +127,9 @@ impl Run<'_> {
         sequence: Vec<Step>,
         steps: usize,
         progress: &mut Progress,
-    ) -> Result<(), (Vec<Call>, Failed)> {
+    ) -> Result<(), (Box<[Call]>, Failed)> {
         let mut store =
-            Store::new(self.bench, self.nodes, self.promises).map_err(|failed| (Vec::new(), failed))?;
+            Store::new(self.bench, self.nodes, self.promises).map_err(|failed| (Box::default(), failed))?;
         let (mut model, mut calls, mut result) = (Model::default(), Vec::new(), Ok(()));
         for step in sequence.into_iter().take(steps) {
             let Some(call) = model.call(step, self.promises) else { continue };
@@ -147,6 +147,6 @@ impl Run<'_> {
             break;
         }
         store.clean_up(&model).await;
-        result.map_err(|failed| (calls, failed))
+        result.map_err(|failed| (calls.into(), failed))
     }
 }

@@ -147,6 +147,7 @@ impl RedisSentinels {
 
 /// One of the pairs that a Sentinel tells.
 fn field(state: &Reply, name: &str) -> Option<String> {
-    let pair = state.items().chunks_exact(2).find(|pair| pair[0].text().as_deref() == Some(name))?;
-    pair[1].text()
+    let [_, value] =
+        state.items().as_chunks().0.iter().find(|[key, _]| key.text().as_deref() == Some(name))?;
+    value.text()
 }

@@ -104,6 +104,7 @@ struct Http;
 impl HttpClient for Http {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let client: Box<dyn HttpClient> = if request.uri().scheme_str() == Some("https") {
+            #[expect(deprecated, reason = "ring is the only provider that the CLI bundles")]
             let tls = HttpsConnectorBuilder::new()
                 .with_provider_and_native_roots(ring::default_provider())?
                 .https_only()
