@@ -1,19 +1,12 @@
 //! The example of a leader, as two real processes.
 #![cfg(feature = "sqlite")]
 
-use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::thread;
 
-const TERMS: usize = 3;
+use crate::example::example;
 
-/// Built beside the tests by `cargo test`.
-pub(crate) fn example(name: &str) -> PathBuf {
-    let test = std::env::current_exe().expect("a path");
-    let path = test.ancestors().nth(2).expect("deps/..").join("examples").join(name);
-    assert!(path.exists(), "cargo build -p leasehold --example {name}");
-    path
-}
+const TERMS: usize = 3;
 
 /// The tokens of the terms that one process led, each led to its end.
 fn tokens(output: &Output) -> Vec<u64> {

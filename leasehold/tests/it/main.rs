@@ -1,5 +1,9 @@
 //! Integration tests of the default tier.
 
+#[cfg(feature = "sqlite")]
+#[path = "../support/example.rs"]
+mod example;
+
 mod descriptors;
 mod facade;
 mod figures;

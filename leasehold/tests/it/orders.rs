@@ -9,7 +9,7 @@ use std::time::Duration;
 use leasehold::sqlite::sqlx::{self, Connection, Executor, SqliteConnection};
 use leasehold_testkit::{Proc, eventually};
 
-use crate::leader::example;
+use crate::example::example;
 
 const PATIENCE: Duration = Duration::from_secs(20);
 

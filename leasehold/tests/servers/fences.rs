@@ -3,7 +3,6 @@
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,12 +17,9 @@ use leasehold_testkit::{Scratch, eventually};
 /// A busy machine starts a process in this time.
 const SOON: Duration = Duration::from_secs(60);
 
-/// The example `fenced`, which writes to `place`. Built beside the tests by `cargo test`.
+/// The example `fenced`, which writes to `place`.
 fn writer(place: &str) -> Command {
-    let test = std::env::current_exe().expect("a path");
-    let path: PathBuf = test.ancestors().nth(2).expect("deps/..").join("examples/fenced");
-    assert!(path.exists(), "cargo build -p leasehold --example fenced");
-    let mut command = Command::new(path);
+    let mut command = Command::new(crate::example::example("fenced"));
     command.arg(place);
     command
 }

@@ -1,5 +1,7 @@
 //! Integration tests of the default tier that start real servers.
 
+#[path = "../support/example.rs"]
+mod example;
 #[path = "../support/mod.rs"]
 mod support;
 
