@@ -88,14 +88,10 @@ pub(crate) fn install_for_dist() -> Result<String, String> {
 /// # Errors
 /// The version that is needed.
 pub(crate) fn python() -> Result<(), String> {
-    let version = include_str!("../../../.python-version").trim();
-    let probe =
-        format!("import ensurepip, sys, venv; sys.exit(sys.version_info < ({}))", version.replace('.', ","));
-    match Command::new("python3").args(["-c", &probe]).output().is_ok_and(|out| out.status.success()) {
+    let probe = "import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 15))";
+    match Command::new("python3").args(["-c", probe]).output().is_ok_and(|out| out.status.success()) {
         true => Ok(()),
-        false => Err(format!(
-            "python3 must be Python {version} or later, with venv: install it, and put it first in PATH"
-        )),
+        false => Err("python3 must be Python 3.15 or later, with venv: put one first in PATH".to_owned()),
     }
 }
 

@@ -17,7 +17,7 @@ const MACOS: &str = "aarch64-apple-darwin";
 const MACOS_EXAMPLES: [&str; 3] = ["orders", "record_cli", "report_server"];
 const WINDOWS: &str = "x86_64-pc-windows-gnu";
 /// ring and SQLite need a C compiler with the macOS headers, even for a check.
-const ZIG: &str = "ziglang==0.15.2";
+const ZIG: &str = "ziglang==0.17.1";
 
 /// Installs both targets, and checks them.
 ///
