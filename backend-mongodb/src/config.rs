@@ -161,13 +161,18 @@ impl MongodbConfig {
         options.connections = self.connections;
         options.op_timeout = self.op_timeout;
         // A login has its own timeouts, whose errors say more.
-        options.connect_timeout = self.login_timeout() + self.op_timeout;
+        options.connect_timeout = self.link_timeout() + self.op_timeout;
         options
     }
 
     /// The time to find the primary, and to log in to it.
     pub(crate) fn login_timeout(&self) -> Duration {
         self.connect_timeout * 2
+    }
+
+    /// The time for a login and for the `hello` after it, which is a request like any other.
+    pub(crate) fn link_timeout(&self) -> Duration {
+        self.login_timeout() + self.op_timeout
     }
 
     /// Many strings name `admin` only because it defines the user.

@@ -65,7 +65,7 @@ impl Links {
         if let Some(link) = usable(&self.current.lock()) {
             return Ok(link);
         }
-        let login = self.context.timeout(self.config.login_timeout(), Box::pin(self.log_in()));
+        let login = self.context.timeout(self.config.link_timeout(), Box::pin(self.log_in()));
         let link = Arc::new(login.await.unwrap_or_else(|| Err(error::late_login()))?);
         let mut current = self.current.lock();
         Ok(usable(&current).unwrap_or_else(|| {
