@@ -165,14 +165,9 @@ impl MongodbConfig {
         options
     }
 
-    /// The time to find the primary, and to log in to it.
-    pub(crate) fn login_timeout(&self) -> Duration {
-        self.connect_timeout * 2
-    }
-
-    /// The time for a login and for the `hello` after it, which is a request like any other.
+    /// The time to find the primary, to log in to it, and for the `hello` after that, which is a request like any other.
     pub(crate) fn link_timeout(&self) -> Duration {
-        self.login_timeout() + self.op_timeout
+        self.connect_timeout * 2 + self.op_timeout
     }
 
     /// Many strings name `admin` only because it defines the user.

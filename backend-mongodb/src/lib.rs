@@ -49,7 +49,7 @@ use crate::link::Links;
 /// # Cancel safety
 /// Dropping the future has no side effects.
 pub async fn connect(config: MongodbConfig, context: BackendContext) -> Result<RecordBackend, BackendError> {
-    context.report_timeouts(config.login_timeout(), config.op_timeout);
+    context.report_timeouts(config.link_timeout(), config.op_timeout);
     config.validate()?;
     let (options, links) = (config.options(), Arc::new(Links::new(config, context.clone())));
     RecordBackend::connect(options, context, move || {
