@@ -6,9 +6,10 @@ use mongodb::bson::{Binary, Document, Timestamp, doc};
 
 use crate::config::{MongodbConfig, Topology};
 
-/// The server gives up with the client, or abandoned commands would pile up while a majority is missing.
+/// The server gives up just before the client. Otherwise each command would cost a connection while writes are locked or a
+/// majority is missing, and abandoned ones would pile up. Zero would mean no limit.
 fn time_limit_ms(config: &MongodbConfig) -> i64 {
-    i64::try_from(config.op_timeout.as_millis()).unwrap_or(i64::MAX)
+    i64::try_from(config.op_timeout.as_millis() * 7 / 8).unwrap_or(i64::MAX).max(1)
 }
 
 /// A linearizable read ends with a write to a majority, which proves that the server was still the primary. A standalone

@@ -17,6 +17,7 @@ use crate::config::MongodbConfig;
 pub(crate) const BAD_VALUE: i32 = 2;
 pub(crate) const UNAUTHORIZED: i32 = 13;
 pub(crate) const NO_SUCH_COLLECTION: i32 = 26;
+const TIME_LIMIT_EXPIRED: i32 = 50;
 const WRITES_BLOCKED: i32 = 371;
 pub(crate) const DUPLICATE_KEY: i32 = 11000;
 
@@ -94,7 +95,11 @@ pub(crate) fn of_statement(error: &Document) -> StoreError {
 /// The write has been applied on the primary, and may or may not survive.
 pub(crate) fn of_write_concern(error: &Document) -> StoreError {
     let said = one_line(error.get_str("errmsg").unwrap_or_default(), 200);
-    StoreError::unknown(ErrorKind::Unavailable, format!("no majority has confirmed the write ({said})"))
+    let message = format!("no majority has confirmed the write ({said})");
+    match error.get_i32("code") {
+        Ok(TIME_LIMIT_EXPIRED) => StoreError::interrupted(message),
+        _ => StoreError::unknown(ErrorKind::Unavailable, message),
+    }
 }
 
 fn of_code(code: i32, said: &str) -> StoreError {
@@ -107,9 +112,9 @@ fn of_code(code: i32, said: &str) -> StoreError {
             ErrorKind::PermissionDenied,
             "the server denied the request: log in as a user with the role that `leasehold init --print --role USER` prints",
         ),
-        50 => StoreError::unknown(
-            ErrorKind::Timeout,
-            "the server did not finish the request in time: check that a majority of its replica set is up",
+        TIME_LIMIT_EXPIRED => StoreError::interrupted(
+            "the server did not finish the request in time: check that no backup has locked it, and that a majority of its \
+             replica set is up",
         ),
         121 => foreign("the collection has a validator that rejects leasehold's records"),
         DUPLICATE_KEY => {

@@ -20,13 +20,14 @@ pub struct StoreError {
     cause: Option<Cause>,
 }
 
-/// A refusal that the layer treats specially.
+/// A failure that the layer treats specially.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cause {
     Throttled {
         retry_after: Option<Duration>,
     },
     ConnectionLimit,
+    Interrupted,
     /// The client was rejected whatever it asked for, as during a restart or a rotation of credentials.
     Rejected,
 }
@@ -35,6 +36,12 @@ impl StoreError {
     /// The request may have been applied, or may still be. Its connection is discarded.
     pub fn unknown(kind: ErrorKind, message: impl Into<String>) -> Self {
         StoreError { kind, effect: Effect::Unknown, message: message.into(), source: None, cause: None }
+    }
+
+    /// The server has answered that it ended the request at a time limit of its own. The request may have been applied, or
+    /// may still be. Its connection is kept.
+    pub fn interrupted(message: impl Into<String>) -> Self {
+        StoreError { cause: Some(Cause::Interrupted), ..Self::unknown(ErrorKind::Timeout, message) }
     }
 
     /// The request was not applied and never will be, for example because a permission is missing. Its connection is kept,
@@ -75,7 +82,8 @@ impl StoreError {
     }
 
     pub(crate) fn ends_connection(&self) -> bool {
-        !self.is_refusal() || (self.kind == ErrorKind::Unavailable && !self.is_throttled())
+        !matches!(self.cause, Some(Cause::Throttled { .. } | Cause::Interrupted))
+            && (!self.is_refusal() || self.kind == ErrorKind::Unavailable)
     }
 
     /// Whether a permission is missing, or the client is rejected and has yet to find that out.
@@ -115,7 +123,7 @@ impl StoreError {
         let error = match self.cause {
             Some(Cause::ConnectionLimit) => error.with_connection_limit(),
             Some(Cause::Rejected) => error.with_refused_connection(),
-            Some(Cause::Throttled { .. }) | None => error,
+            Some(Cause::Throttled { .. } | Cause::Interrupted) | None => error,
         };
         match self.source {
             Some(source) => error.with_source(source),

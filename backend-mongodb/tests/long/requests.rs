@@ -1,10 +1,13 @@
 //! What calls send and store, and collections that leasehold did not create.
 
+use std::sync::Arc;
+
+use leasehold_core::backend::StoreTimeouts;
 use leasehold_core::{ReleaseRequest, RenewAnswer, Renewal, Token};
 use leasehold_testkit::mongodb::MongoServer;
 use leasehold_testkit::mongodb::bson::spec::BinarySubtype;
 use leasehold_testkit::mongodb::bson::{Binary, Document, doc};
-use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
+use leasehold_testkit::proxy::{Action, Direction, Framing, Proxy, When};
 
 use super::*;
 
@@ -76,6 +79,38 @@ async fn a_batch_of_renewals_takes_two_requests() {
     let answers = backend.renew(&renewals).await;
     assert!(answers.iter().all(|answer| matches!(answer, Ok(RenewAnswer::Renewed { .. }))), "{answers:?}");
     assert_eq!(requests.hits(), 2);
+}
+
+/// The CLI's default timeout is the reported one.
+#[tokio::test]
+async fn the_reported_timeout_covers_a_slow_connect() {
+    let link = Proxy::start(SERVER.addr(), Framing::Reads).expect("a proxy");
+    let (mut config, timeout) = (config(link.addr(), "slow"), Duration::from_secs(4));
+    (config.connect_timeout, config.op_timeout) = (timeout, timeout);
+    link.latency(Direction::ToClient, timeout * 3 / 4, Duration::ZERO);
+    let reported = Arc::new(StoreTimeouts::default());
+    let context = WATCHDOG.context().reporting_to(Some(Arc::clone(&reported)));
+    let mut connecting = Box::pin(leasehold_mongodb::connect(config, context.clone()));
+    assert!(futures_util::future::poll_immediate(&mut connecting).await.is_none());
+    context.request_timeout(reported.connect(), connecting).await.expect("in time").expect("connected");
+}
+
+#[tokio::test]
+async fn a_write_to_a_locked_server_has_an_unknown_effect_and_keeps_its_connection() {
+    let server = MongoServer::start(&[]).expect("a server");
+    let link = Proxy::start(server.addr(), Framing::Reads).expect("a proxy");
+    let mut config = config(link.addr(), "locked");
+    config.op_timeout = Duration::from_secs(4);
+    let backend = connect(&config).await.expect("connected");
+    grant(&backend, "before").await;
+    let connections = link.counts().connections;
+
+    server.run("admin", doc! { "fsync": 1, "lock": true });
+    let error = backend.acquire(&request("during")).await.expect_err("writes are locked");
+    server.run("admin", doc! { "fsyncUnlock": 1 });
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Timeout, Effect::Unknown), "{error}");
+    grant(&backend, "after").await;
+    assert_eq!(link.counts().connections, connections, "after {error}");
 }
 
 #[tokio::test]

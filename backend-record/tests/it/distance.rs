@@ -429,11 +429,13 @@ async fn a_locked_record_costs_only_its_own_lease_and_no_connection() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn holder_and_standby_outlast_denials_and_throttling() {
+async fn holder_and_standby_outlast_denials_throttling_and_time_limits() {
     let denied = StoreError::refused(ErrorKind::PermissionDenied, "starting");
-    for (refusal, requests_max) in
-        [(denied, 1_000), (StoreError::throttled("busy", Some(Duration::from_secs(4))), 9)]
-    {
+    for (refusal, requests_max) in [
+        (denied, 1_000),
+        (StoreError::throttled("busy", Some(Duration::from_secs(4))), 9),
+        (StoreError::interrupted("too slow"), 1_000),
+    ] {
         let far = Far::new(NEAR, 1);
         let (leases, standby) = (far.hold(1, TTL).await, far.standby().await);
         sleep(TTL / 4).await;

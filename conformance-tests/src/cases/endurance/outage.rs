@@ -38,8 +38,10 @@ pub(crate) async fn restart_ends_nobody(bench: Bench) -> Result<(), Failed> {
 
 async fn outlast(bench: Bench, condition: Condition) -> Result<(), Failed> {
     Site::run(bench, async |site| {
-        // A server's start adds to the outage, and can take ten seconds more beside another run's burst.
-        let _turn = if condition == Condition::Restart { turn::take().await? } else { None };
+        // Beside another run's burst, a server's start can add ten seconds to the outage, and the answer to a blocked write
+        // can come after the client's timeout.
+        let needs_quiet = matches!(condition, Condition::Restart | Condition::BlockedWrites);
+        let _turn = if needs_quiet { turn::take().await? } else { None };
         // The holder has a link of its own, because a waiter may close a connection to leave room.
         let (own, others) = (site.link(Duration::ZERO).await?, site.link(Duration::ZERO).await?);
         let (holder, witness) = (own.client().await?, others.client().await?);
