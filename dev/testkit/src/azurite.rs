@@ -27,6 +27,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// The version of the signatures' format.
 const SIGNED_VERSION: &str = "2019-12-12";
 const DISTANT: &str = "2200-01-01";
+/// Every ten minutes Azurite removes the contents of overwritten blobs, in quadratic time, and answers nobody for minutes.
+/// It has no option for that, so this module, which Node.js loads first, sets the interval to the longest that a timer takes.
+const NO_COLLECTOR: &str = "\
+    const script = require('node:fs').realpathSync(process.argv[1]);
+    const constants = require(require('node:path').join(script, '../blob/utils/constants.js'));
+    require('node:assert').ok(constants.DEFAULT_GC_INTERVAL_MS, 'this Azurite keeps its interval elsewhere');
+    constants.DEFAULT_GC_INTERVAL_MS = 2 ** 31 - 1;";
 
 /// A server with the empty container [`CONTAINER`]. It keeps its data in memory, and ends on drop.
 #[derive(Debug)]
@@ -60,9 +67,11 @@ impl AzuriteServer {
         let program = crate::installed::path_of(AZURITE, "azurite", VERSION).map_err(failed)?;
         let node = Some(program.with_file_name("node")).filter(|own| own.exists()).unwrap_or("node".into());
         let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
+        let preload = dir.join("no-collector.cjs");
+        std::fs::write(&preload, NO_COLLECTOR).map_err(failed)?;
         let mut proc = spawn_logged(&node, &dir.join("log"), |command| {
             command.env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{KEY}")).env_remove("AZURITE_DB");
-            command.current_dir(dir.path()).arg(&program).args([
+            command.current_dir(dir.path()).arg("--require").arg(&preload).arg(&program).args([
                 "--inMemoryPersistence",
                 "--disableTelemetry",
                 "--silent",
