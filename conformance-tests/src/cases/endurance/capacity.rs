@@ -15,8 +15,9 @@ use crate::{Bench, Failed};
 
 /// How many tasks acquire at once.
 const TASKS: usize = 16;
-/// With more batches of renewals than this, holding the leases is a load of its own.
-const LIGHT_BATCHES_MAX: usize = 500;
+/// With more batches of renewals than this, holding the leases is a load of its own. MongoDB needs over a third of a core
+/// for 78.
+const LIGHT_BATCHES_MAX: usize = 50;
 /// The distance at which a store that renews leases one by one cannot keep up.
 const FAR: Duration = Duration::from_millis(250);
 /// The largest batch whose renewal is timed.

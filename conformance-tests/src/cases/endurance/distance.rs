@@ -8,7 +8,8 @@ use leasehold_core::{LeaseClient, LeaseName, Settings};
 use super::HOLD;
 use crate::case::{check, in_time};
 use crate::endurance::jittery::{self, Jittery};
-use crate::endurance::site::{Link, Site, all_held, retire};
+use crate::endurance::site::{Site, all_held, retire};
+use crate::endurance::turn;
 use crate::{Bench, Failed, FailureKind, Outcome, Suite};
 
 const SLOW: Duration = Duration::from_millis(1_500);
@@ -26,15 +27,18 @@ const SMALL_FILTER: &str = "renew/expired_grant_is_not_revived";
 pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Failed> {
     Site::run(bench, async |site| {
         let link = site.link(SLOW).await?;
-        let client = link.client().await?;
+        // The delay leaves a connect little time, which another run's burst would use up.
+        let turn = turn::take().await?;
+        let (client, rival, hasty) = tokio::try_join!(link.client(), link.client(), link.client())?;
+        drop(turn);
         let sent = site.context().now();
         let lease = client.lock(site.name()).wait(HOLD).acquire().await?;
         let took = site.context().now().since(sent);
         check!(took >= SLOW, "expected the acquire to meet a delay of {SLOW:?}, but it took {took:?}");
         let rivals = tokio::join!(
             site.sleep(HOLD),
-            wait_ends_in_time(site, &link, lease.name()),
-            short_wait_sees_a_release(site, &link, &client),
+            wait_ends_in_time(site, rival, lease.name()),
+            short_wait_sees_a_release(site, hasty, &client),
         );
         rivals.1.and(rivals.2)?;
         all_held("leases", std::slice::from_ref(&lease))?;
@@ -60,8 +64,7 @@ async fn time_to_refusal(
 }
 
 /// The deadline falls just after the first refusal. A subscription can take a login and several requests.
-async fn wait_ends_in_time(site: &Site, link: &Link<'_>, name: &LeaseName) -> Result<(), Failed> {
-    let rival = link.client().await?;
+async fn wait_ends_in_time(site: &Site, rival: LeaseClient, name: &LeaseName) -> Result<(), Failed> {
     let refused_after = async |wait| time_to_refusal(site, &rival, name, wait).await;
     // The first attempt may prepare statements or open a session.
     let (first, second) = (refused_after(Duration::ZERO).await?, refused_after(Duration::ZERO).await?);
@@ -73,8 +76,12 @@ async fn wait_ends_in_time(site: &Site, link: &Link<'_>, name: &LeaseName) -> Re
 }
 
 /// The wait has time for another attempt, but not for a subscription. The holder releases while the first refusal is on its way.
-async fn short_wait_sees_a_release(site: &Site, link: &Link<'_>, holder: &LeaseClient) -> Result<(), Failed> {
-    let (rival, name) = (link.client().await?, site.name());
+async fn short_wait_sees_a_release(
+    site: &Site,
+    rival: LeaseClient,
+    holder: &LeaseClient,
+) -> Result<(), Failed> {
+    let name = site.name();
     // The first release may load a script.
     holder.lock(&name).wait(HOLD).acquire().await?.complete().await?;
     let held = holder.lock(&name).wait(HOLD).acquire().await?;
