@@ -95,6 +95,7 @@ impl Need {
     pub(crate) const THROTTLING: Need = Need::Fault(Fault::Throttling);
     pub(crate) const BLOCKED_WRITES: Need = Need::Fault(Fault::BlockedWrites);
     pub(crate) const RESTART: Need = Need::Fault(Fault::Restart);
+    pub(crate) const DURABLE: Need = Need::Fault(Fault::Durable);
     pub(crate) const FULL: Need = Need::Fault(Fault::Full);
 
     /// Checks whether the store meets this requirement.
@@ -203,6 +204,10 @@ impl Need {
             Need::THROTTLING => offered(Condition::Throttling),
             Need::BLOCKED_WRITES => offered(Condition::BlockedWrites),
             Need::RESTART => offered(Condition::Restart),
+            Need::DURABLE => declared(
+                profile.durability >= Durability::Disk,
+                "the store does not declare that its grants survive a crash",
+            ),
             Need::FULL => offered(Condition::Full),
             Need::Fault(fault) => match harness.fault() {
                 None => Err(format!("the harness has no hook for {fault:?}")),

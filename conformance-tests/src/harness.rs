@@ -241,6 +241,8 @@ pub enum Fault {
     Failover,
     #[doc(hidden)]
     Backoff,
+    #[doc(hidden)]
+    Durable,
 }
 
 /// Injects faults into a store.

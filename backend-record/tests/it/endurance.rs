@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl, Sizes};
 use leasehold_conformance::{Outcome, Store, Suite};
-use leasehold_core::{BackendContext, BootTime, ErrorKind};
+use leasehold_core::{BackendContext, BootTime, Durability, ErrorKind};
 use leasehold_record::{
     Body, Options, Reading, RecordBackend, RecordStore, Replacement, StoreError, Written, async_trait,
 };
@@ -25,6 +25,7 @@ struct State {
     /// By how much, and one reply in how many.
     delay: Option<(Duration, u32)>,
     seen: Misconduct,
+    restart_loses_a_grant: bool,
 }
 
 #[derive(Clone)]
@@ -59,6 +60,11 @@ impl ServerControl for Server {
     }
 
     async fn begin(&self, condition: Condition) -> Result<(), String> {
+        if condition == Condition::Restart && self.state.lock().restart_loses_a_grant {
+            let records = &mut self.store.contents.lock().records;
+            let key = records.keys().find(|key| key.starts_with("lease/")).cloned();
+            records.remove(&key.expect("a grant"));
+        }
         match condition {
             Condition::Delay { by, one_in } => self.state.lock().delay = Some((by, one_in)),
             outage => self.state.lock().outage = Some(outage),
@@ -86,6 +92,7 @@ enum Defect {
     /// Only the long pages of `gc` have keys.
     CleanUpFindsNothing,
     DeleteLosesTheFloor,
+    RestartLosesAGrant,
 }
 
 struct Remote {
@@ -166,6 +173,7 @@ impl RecordStore for Remote {
 
 fn store(options: Options, defect: Option<Defect>) -> Store {
     let server = Server::new(options);
+    server.state.lock().restart_loses_a_grant = defect == Some(Defect::RestartLosesAGrant);
     let control = server.clone();
     let connect = move |context: BackendContext| {
         let Server { store, state } = server.clone();
@@ -187,6 +195,7 @@ fn store(options: Options, defect: Option<Defect>) -> Store {
 fn outcome(name: &str, batch: usize, defect: Option<Defect>) -> Outcome {
     let mut options = Options::new("record-remote");
     (options.can_list, options.keys_per_read, options.keys_per_write) = (true, batch, batch);
+    options.durability = Durability::Disk;
     let suite = Suite::new(move || Box::new(store(options.clone(), defect)));
     let case = endurance::CASES.iter().find(|case| case.name.ends_with(name)).expect("a case");
     let mut outcome = None;
@@ -204,6 +213,12 @@ fn a_clean_up_that_needs_an_operator_is_found() {
 fn a_lost_floor_is_found() {
     let failed = outcome("tokens_rise_after_a_clean_up", 1, Some(Defect::DeleteLosesTheFloor));
     assert!(matches!(&failed, Outcome::Failed(why) if why.contains("expected a token above")), "{failed:?}");
+}
+
+#[test]
+fn a_grant_that_a_restart_loses_is_found() {
+    let failed = outcome("restart_loses_no_recent_grant", 1, Some(Defect::RestartLosesAGrant));
+    assert!(matches!(&failed, Outcome::Failed(why) if why.contains("expected no loss")), "{failed:?}");
 }
 
 macro_rules! pass {
@@ -235,6 +250,7 @@ mod one_by_one {
         throttling_ends_nobody,
         blocked_writes_end_nobody,
         restart_ends_nobody,
+        restart_loses_no_recent_grant,
         detached_lease_ends_as_shown_after_a_restart
     );
 }

@@ -2,7 +2,9 @@
 
 use super::cells::{SELECTED, SELECTION};
 use crate::case::cases;
-use crate::cases::endurance::{capacity, crowd, detached, distance, growth, outage, overload, traffic};
+use crate::cases::endurance::{
+    capacity, crowd, detached, distance, growth, outage, overload, restart, traffic,
+};
 use crate::{Case, Need};
 
 /// So many cases at the top of the table mostly sleep, and run together. Each of the others has the server to itself.
@@ -54,6 +56,8 @@ const ROWS: &[Case] = cases! {
         => outage::blocked_writes_end_nobody;
     "endurance/restart_ends_nobody" needs [Need::RESTART] proven_by []
         => outage::restart_ends_nobody;
+    "endurance/restart_loses_no_recent_grant" needs [Need::DURABLE, Need::RESTART] proven_by []
+        => restart::restart_loses_no_recent_grant;
     "endurance/detached_lease_ends_as_shown_after_a_restart" needs [Need::Admin, Need::RESTART] proven_by []
         => detached::lease_ends_as_shown_after_a_restart;
     "endurance/full_store_releases_a_detached_lease" needs [Need::Admin, Need::FULL] proven_by []

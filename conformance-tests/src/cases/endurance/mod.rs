@@ -8,6 +8,7 @@ pub(crate) mod growth;
 pub(crate) mod matrix;
 pub(crate) mod outage;
 pub(crate) mod overload;
+pub(crate) mod restart;
 pub(crate) mod traffic;
 
 use std::sync::atomic::{AtomicBool, Ordering};

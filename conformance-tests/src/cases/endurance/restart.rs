@@ -1,0 +1,62 @@
+//! A server that stops in the middle of its grants.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use leasehold_core::{Lease, LeaseClient};
+use tokio::sync::watch;
+
+use crate::endurance::site::{Site, retire};
+use crate::endurance::{Condition, turn};
+use crate::{Bench, Failed};
+
+/// With several writes under way, one is usually waiting for the disk.
+const TASKS: usize = 8;
+/// The server stops after so many grants.
+const GRANTS_BEFORE: usize = 40;
+/// Bounds the load if a server is slow to stop.
+const GRANTS_MAX: usize = 200;
+
+/// A store that declares durability keeps every grant that it has acknowledged, also those just before its server stops.
+pub(crate) async fn restart_loses_no_recent_grant(bench: Bench) -> Result<(), Failed> {
+    Site::run(bench, async |site| {
+        let turn = turn::take().await?;
+        let link = site.link(Duration::ZERO).await?;
+        let (client, grants) = (link.patient_client().await?, watch::Sender::new(0));
+        let restart = async {
+            grants.subscribe().wait_for(|grants| *grants >= GRANTS_BEFORE).await?;
+            site.hook(async |control| control.begin(Condition::Restart).await).await?;
+            grants.send_replace(GRANTS_MAX);
+            site.hook(async |control| control.end(Condition::Restart).await).await
+        };
+        let acquires = try_join_all((0..TASKS).map(|_| acquire_until_the_stop(site, &client, &grants)));
+        let (leases, _) = tokio::try_join!(acquires, restart)?;
+        drop(turn);
+
+        let leases: Vec<_> = leases.into_iter().flatten().map(|lease| (lease.valid_until(), lease)).collect();
+        for (deadline, lease) in &leases {
+            site.renewed(lease, *deadline).await?;
+        }
+        drop(leases);
+        retire(&client).await;
+        Ok(())
+    })
+    .await
+}
+
+async fn acquire_until_the_stop(
+    site: &Site,
+    client: &LeaseClient,
+    grants: &watch::Sender<usize>,
+) -> Result<Vec<Lease>, Failed> {
+    let mut leases = Vec::new();
+    while *grants.borrow() < GRANTS_MAX {
+        match client.lock(site.name()).try_acquire().await {
+            Ok(lease) => leases.push(lease),
+            Err(_) if *grants.borrow() >= GRANTS_BEFORE => break,
+            Err(error) => return Err(error.into()),
+        }
+        grants.send_modify(|grants| *grants += 1);
+    }
+    Ok(leases)
+}
