@@ -59,7 +59,7 @@ impl Collection {
 
     fn checked(&self, reply: mongodb::error::Result<Document>) -> Result<Document, StoreError> {
         let reply = reply.map_err(|error| error::of_request(&error, &self.link.config))?;
-        // The driver can reconnect unnoticed, and this link's reads could then be stale.
+        // The driver can reconnect unnoticed, and this link's reads could then be stale, and its writes unreplicated.
         if self.link.topology == Topology::Standalone && reply.contains_key("operationTime") {
             return Err(StoreError::unknown(ErrorKind::Unavailable, "the server has joined a replica set"));
         }
@@ -106,7 +106,7 @@ impl Collection {
     }
 
     async fn update(&mut self, statements: Vec<Document>) -> Result<Counts, StoreError> {
-        self.change(commands::update(&self.link.config, statements)).await
+        self.change(commands::update(&self.link.config, self.link.topology, statements)).await
     }
 }
 
@@ -197,7 +197,8 @@ impl RecordStore for Collection {
     }
 
     async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
-        Ok(self.change(commands::delete(&self.link.config, key, expected)).await?.matched > 0)
+        Ok(self.change(commands::delete(&self.link.config, self.link.topology, key, expected)).await?.matched
+            > 0)
     }
 
     async fn guarantees(&mut self, mut assumed: Guarantees) -> Result<Guarantees, StoreError> {

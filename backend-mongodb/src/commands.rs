@@ -2,7 +2,7 @@
 
 use leasehold_record::Body;
 use mongodb::bson::spec::BinarySubtype;
-use mongodb::bson::{Binary, Document, Timestamp, doc};
+use mongodb::bson::{Binary, Bson, Document, Timestamp, doc};
 
 use crate::config::{MongodbConfig, Topology};
 
@@ -72,18 +72,20 @@ pub(crate) fn list(config: &MongodbConfig, from: &str, limit: usize, after: Opti
 }
 
 /// Applies the statements in order, each atomically.
-pub(crate) fn update(config: &MongodbConfig, statements: Vec<Document>) -> Document {
-    durably(config, doc! { "update": config.collection(), "updates": statements, "ordered": true })
+pub(crate) fn update(config: &MongodbConfig, topology: Topology, statements: Vec<Document>) -> Document {
+    durably(config, topology, doc! { "update": config.collection(), "updates": statements, "ordered": true })
 }
 
-pub(crate) fn delete(config: &MongodbConfig, key: &str, expected: &str) -> Document {
+pub(crate) fn delete(config: &MongodbConfig, topology: Topology, key: &str, expected: &str) -> Document {
     let statement = doc! { "q": { "_id": key, "v": expected }, "limit": 1 };
-    durably(config, doc! { "delete": config.collection(), "deletes": [statement] })
+    durably(config, topology, doc! { "delete": config.collection(), "deletes": [statement] })
 }
 
-/// A failover can undo any write that a majority does not have.
-fn durably(config: &MongodbConfig, mut command: Document) -> Document {
-    command.insert("writeConcern", doc! { "w": "majority", "j": true });
+/// A failover can undo any write that a majority does not have. With `majority` the server leaves the wait for its journal to
+/// replication, so a standalone server would answer before the flush.
+fn durably(config: &MongodbConfig, topology: Topology, mut command: Document) -> Document {
+    let members = if topology == Topology::Standalone { Bson::from(1) } else { Bson::from("majority") };
+    command.insert("writeConcern", doc! { "w": members, "j": true });
     command.insert("maxTimeMS", time_limit_ms(config));
     command
 }

@@ -45,6 +45,7 @@ const EXPLAINED: &[Parameter] = &[
     Parameter::public("skew", Parameter::TIME, "`1s`; `0` on a standalone server", "how far apart the members' clocks may be; if they differ by more, a lease can expire early"),
     Parameter::public("poll_interval", Parameter::TIME, "`250ms`", "the longest pause between two reads of the first waiter"),
     Parameter::connections("`10`"),
+    Parameter::public("connect_timeout", Parameter::TIME, "`2s`", "timeout of finding the primary, and again of logging in to it"),
     Parameter::public("tls_ca", Parameter::PEM, "the driver's public CAs", "CA certificates that verify the server").path(),
     Parameter::public("tls_cert", Parameter::PEM, "", "this client's certificate and its key").path(),
 ];

@@ -35,7 +35,7 @@ fn connection_string(config: &MongodbConfig) -> ConnectionString {
     // The record layer bounds the requests: calls, renewals and abandoned renewals. None may queue again in the driver.
     let sockets = u32::try_from(3 * config.connections).unwrap_or(u32::MAX);
     (string.max_pool_size, string.max_connecting) = (Some(sockets), Some(sockets));
-    // Streaming would take a second socket to each member, and a failed request starts a new search anyway.
+    // Streaming would take a second socket to each member, and a former primary's error starts a new search anyway.
     string.server_monitoring_mode = Some(ServerMonitoringMode::Poll);
     string
 }

@@ -21,6 +21,9 @@ const TIME_LIMIT_EXPIRED: i32 = 50;
 const WRITES_BLOCKED: i32 = 371;
 pub(crate) const DUPLICATE_KEY: i32 = 11000;
 
+const TOO_SLOW: &str =
+    "check for a backup's lock, a slow disk, or a replica set without a majority, or raise op_timeout";
+
 const SCHEMES: Schemes = Schemes { plain: "mongodb:// and has tls=false", tls: "mongodb+srv://" };
 
 pub(crate) fn code(error: &Error) -> Option<i32> {
@@ -92,10 +95,10 @@ pub(crate) fn of_statement(error: &Document) -> StoreError {
     of_code(code, error.get_str("errmsg").unwrap_or_default())
 }
 
-/// The write has been applied on the primary, and may or may not survive.
+/// The write has been applied in the primary's memory, and may or may not survive.
 pub(crate) fn of_write_concern(error: &Document) -> StoreError {
     let said = one_line(error.get_str("errmsg").unwrap_or_default(), 200);
-    let message = format!("no majority has confirmed the write ({said})");
+    let message = format!("the server has not confirmed the write ({said}): {TOO_SLOW}");
     match error.get_i32("code") {
         Ok(TIME_LIMIT_EXPIRED) => StoreError::interrupted(message),
         _ => StoreError::unknown(ErrorKind::Unavailable, message),
@@ -112,10 +115,9 @@ fn of_code(code: i32, said: &str) -> StoreError {
             ErrorKind::PermissionDenied,
             "the server denied the request: log in as a user with the role that `leasehold init --print --role USER` prints",
         ),
-        TIME_LIMIT_EXPIRED => StoreError::interrupted(
-            "the server did not finish the request in time: check that no backup has locked it, and that a majority of its \
-             replica set is up",
-        ),
+        TIME_LIMIT_EXPIRED => {
+            StoreError::interrupted(format!("the server did not finish the request in time: {TOO_SLOW}"))
+        }
         121 => foreign("the collection has a validator that rejects leasehold's records"),
         DUPLICATE_KEY => {
             foreign("the collection has a unique index or a collation that leasehold's records violate")

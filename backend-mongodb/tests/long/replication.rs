@@ -78,7 +78,7 @@ async fn a_write_that_only_the_primary_has_is_no_grant() {
     let error =
         tokio::time::timeout(3 * PATIENCE, both).await.expect("the write is held").expect_err("no majority");
     assert_eq!(error.effect(), Effect::Unknown, "{error}");
-    assert!(error.message().contains("no majority has confirmed"), "{error}");
+    assert!(error.message().contains("has not confirmed the write"), "{error}");
     let count = doc! { "count": "unconfirmed_records", "query": { "_id": "lease/job" } };
     assert_eq!(set.primary().run("app", count).get_i32("n").ok(), Some(1), "the primary has applied it");
 

@@ -114,6 +114,38 @@ async fn a_write_to_a_locked_server_has_an_unknown_effect_and_keeps_its_connecti
 }
 
 #[tokio::test]
+async fn a_standalone_server_grants_nothing_before_its_journal_is_flushed() {
+    let server = MongoServer::start(&["--setParameter=enableTestCommands=1"]).expect("a server");
+    let mut config = config(server.addr(), "journal");
+    config.op_timeout = Duration::from_secs(4);
+    let backend = connect(&config).await.expect("connected");
+    grant(&backend, "before").await;
+
+    let pause = doc! { "configureFailPoint": "pauseJournalFlusherThread", "mode": "alwaysOn" };
+    let entered = server.run("admin", pause).get_i32("count").expect("a count");
+    let paused = doc! { "waitForFailPoint": "pauseJournalFlusherThread", "timesEntered": entered + 1, "maxTimeMS": 20_000 };
+    server.run("admin", paused);
+    let error = backend.acquire(&request("job")).await.expect_err("a crash would lose it");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Timeout, Effect::Unknown), "{error}");
+    assert!(error.message().contains("disk"), "{error}");
+}
+
+/// The real race needs a read that yields while another client's first write creates the collection.
+#[tokio::test]
+async fn a_read_that_meets_the_creation_of_the_collection_is_sent_once_more() {
+    let server = MongoServer::start(&["--setParameter=enableTestCommands=1"]).expect("a server");
+    for (code, times) in [(175, 1), (743_870, 1), (175, 2)] {
+        let failure = doc! { "failCommands": ["aggregate"], "errorCode": code };
+        server.run(
+            "admin",
+            doc! { "configureFailPoint": "failCommand", "mode": { "times": times }, "data": failure },
+        );
+        let connected = connect(&config(server.addr(), "created")).await;
+        assert_eq!(connected.is_ok(), times == 1, "error {code}, {times} times: {connected:?}");
+    }
+}
+
+#[tokio::test]
 async fn the_stored_format_stays_readable() {
     // Its token is ahead of any clock.
     let bytes = br#"{"format":1,"key":"lease/job","write_id":"7d0f3c1b9a8e4f6a5b2c1d0e9f8a7b6c","data":{"token":"4000000000000000",
