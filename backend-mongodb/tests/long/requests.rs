@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use leasehold_core::backend::StoreTimeouts;
 use leasehold_core::{ReleaseRequest, RenewAnswer, Renewal, Token};
+use leasehold_testkit::SlowDisk;
 use leasehold_testkit::mongodb::MongoServer;
 use leasehold_testkit::mongodb::bson::spec::BinarySubtype;
 use leasehold_testkit::mongodb::bson::{Binary, Document, doc};
@@ -115,33 +116,40 @@ async fn a_write_to_a_locked_server_has_an_unknown_effect_and_keeps_its_connecti
 
 #[tokio::test]
 async fn a_standalone_server_grants_nothing_before_its_journal_is_flushed() {
-    let server = MongoServer::start(&["--setParameter=enableTestCommands=1"]).expect("a server");
-    let mut config = config(server.addr(), "journal");
-    config.op_timeout = Duration::from_secs(4);
-    let backend = connect(&config).await.expect("connected");
-    grant(&backend, "before").await;
+    let flush = Duration::from_millis(100);
+    let (disk, server) =
+        (SlowDisk::build(flush).expect("a C compiler"), MongoServer::start(&[]).expect("a server"));
+    server.stop();
+    server.restart_on(Some(&disk)).expect("restarted");
+    let backend = connect(&config(server.addr(), "journal")).await.expect("connected");
+    let names = ["a", "b", "c", "d", "e"];
+    for name in names {
+        let began = std::time::Instant::now();
+        grant(&backend, name).await;
+        assert!(began.elapsed() >= flush, "{name} was granted after {:?}", began.elapsed());
+    }
 
-    let pause = doc! { "configureFailPoint": "pauseJournalFlusherThread", "mode": "alwaysOn" };
-    let entered = server.run("admin", pause).get_i32("count").expect("a count");
-    let paused = doc! { "waitForFailPoint": "pauseJournalFlusherThread", "timesEntered": entered + 1, "maxTimeMS": 20_000 };
-    server.run("admin", paused);
-    let error = backend.acquire(&request("job")).await.expect_err("a crash would lose it");
-    assert_eq!((error.kind(), error.effect()), (ErrorKind::Timeout, Effect::Unknown), "{error}");
-    assert!(error.message().contains("disk"), "{error}");
+    server.stop();
+    server.restart().expect("restarted");
+    let backend = connect(&config(server.addr(), "journal")).await.expect("connected");
+    for name in names {
+        assert!(matches!(backend.acquire(&request(name)).await, Ok(Attempt::Held(_))), "{name} is free");
+    }
 }
 
 /// The real race needs a read that yields while another client's first write creates the collection.
 #[tokio::test]
 async fn a_read_that_meets_the_creation_of_the_collection_is_sent_once_more() {
     let server = MongoServer::start(&["--setParameter=enableTestCommands=1"]).expect("a server");
-    for (code, times) in [(175, 1), (743_870, 1), (175, 2)] {
+    // The record layer repeats a read on a new connection, so only the second failure shows the difference.
+    for (code, times) in [(175, 2), (743_870, 2), (175, 100)] {
         let failure = doc! { "failCommands": ["aggregate"], "errorCode": code };
         server.run(
             "admin",
             doc! { "configureFailPoint": "failCommand", "mode": { "times": times }, "data": failure },
         );
         let connected = connect(&config(server.addr(), "created")).await;
-        assert_eq!(connected.is_ok(), times == 1, "error {code}, {times} times: {connected:?}");
+        assert_eq!(connected.is_ok(), times == 2, "error {code}, {times} times: {connected:?}");
     }
 }
 
