@@ -67,24 +67,29 @@ impl Collection {
     }
 
     /// All documents of a query. A response has at most 16 MiB.
-    async fn query(&mut self, mut command: Document) -> Result<Vec<Bson>, StoreError> {
+    async fn query(&mut self, command: Document) -> Result<Vec<Bson>, StoreError> {
         self.is_used = true;
         let Link { database, config, .. } = &*self.link;
         // A cursor belongs to its session.
         let session = database.client().start_session().causal_consistency(false).await;
         let mut session = session.map_err(|error| error::of_request(&error, config))?;
+        let mut response = database.run_command(command.clone()).session(&mut session).await;
+        if response.as_ref().is_err_and(error::is_new_collection) {
+            response = database.run_command(command).session(&mut session).await;
+        }
         let mut documents = Vec::new();
         loop {
-            let mut reply = self.checked(database.run_command(command).session(&mut session).await)?;
+            let mut reply = self.checked(response)?;
             let cursor = reply.get_document_mut("cursor").map_err(|_| malformed())?;
             match cursor.remove("firstBatch").or_else(|| cursor.remove("nextBatch")) {
                 Some(Bson::Array(batch)) => documents.extend(batch),
                 _ => return Err(malformed()),
             }
-            command = match cursor.get_i64("id").map_err(|_| malformed())? {
+            let more = match cursor.get_i64("id").map_err(|_| malformed())? {
                 0 => return Ok(documents),
                 id => doc! { "getMore": id, "collection": config.collection() },
             };
+            response = database.run_command(more).session(&mut session).await;
         }
     }
 

@@ -37,6 +37,11 @@ pub(crate) fn is_search_timeout(error: &Error) -> bool {
     matches!(*error.kind, Failure::ServerSelection { .. })
 }
 
+/// The server ends a read if another client's first write creates the collection meanwhile. Older servers use the second code.
+pub(crate) fn is_new_collection(error: &Error) -> bool {
+    matches!(code(error), Some(175 | 743_870))
+}
+
 /// A failover may end this state, so it is retryable.
 pub(crate) fn not_primary() -> StoreError {
     let message = "the server is not the primary of its replica set: remove directConnection, or connect to the primary";
