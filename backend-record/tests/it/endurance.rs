@@ -26,6 +26,7 @@ struct State {
     delay: Option<(Duration, u32)>,
     seen: Misconduct,
     restart_loses_a_grant: bool,
+    writes: u32,
 }
 
 #[derive(Clone)]
@@ -93,6 +94,8 @@ enum Defect {
     CleanUpFindsNothing,
     DeleteLosesTheFloor,
     RestartLosesAGrant,
+    /// A correct store may do this.
+    ThrottlesOneWrite,
 }
 
 struct Remote {
@@ -111,10 +114,11 @@ impl Remote {
         is_write: bool,
         request: impl AsyncFnOnce(&mut Connection) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let (now, outage, delay) = {
+        let (now, outage, delay, writes) = {
             let (now, mut state) = (self.context.now(), self.state.lock());
             state.seen.early_requests += u64::from(now < self.quiet_until);
-            (now, state.outage, state.delay)
+            state.writes += u32::from(is_write);
+            (now, state.outage, state.delay, state.writes)
         };
         let result = match outage {
             Some(Condition::Denial) => Err(StoreError::refused(ErrorKind::PermissionDenied, "denied")),
@@ -124,6 +128,9 @@ impl Remote {
             }
             Some(Condition::BlockedWrites) if is_write => Err(StoreError::throttled("locked", None)),
             Some(Condition::Restart) => Err(StoreError::unknown(ErrorKind::Unavailable, "reset")),
+            None if is_write && writes == 20 && self.defect == Some(Defect::ThrottlesOneWrite) => {
+                Err(StoreError::throttled("slow down", Some(RETRY_AFTER)))
+            }
             _ => request(&mut self.inner).await,
         };
         if let Some((by, _)) = delay.filter(|(by, one_in)| !by.is_zero() && fastrand::u32(..*one_in) == 0) {
@@ -219,6 +226,11 @@ fn a_lost_floor_is_found() {
 fn a_grant_that_a_restart_loses_is_found() {
     let failed = outcome("restart_loses_no_recent_grant", 1, Some(Defect::RestartLosesAGrant));
     assert!(matches!(&failed, Outcome::Failed(why) if why.contains("expected no loss")), "{failed:?}");
+}
+
+#[test]
+fn a_store_may_throttle_the_grants_before_a_restart() {
+    assert_eq!(outcome("restart_loses_no_recent_grant", 1, Some(Defect::ThrottlesOneWrite)), Outcome::Passed);
 }
 
 macro_rules! pass {

@@ -29,7 +29,8 @@ pub(crate) async fn slow_store_keeps_its_holder(bench: Bench) -> Result<(), Fail
         let link = site.link(SLOW).await?;
         // The delay leaves a connect little time, which another run's burst would use up.
         let turn = turn::take().await?;
-        let (client, rival, hasty) = tokio::try_join!(link.client(), link.client(), link.client())?;
+        let client = link.client().await?;
+        let (rival, hasty) = tokio::try_join!(link.client(), link.client())?;
         drop(turn);
         let sent = site.context().now();
         let lease = client.lock(site.name()).wait(HOLD).acquire().await?;

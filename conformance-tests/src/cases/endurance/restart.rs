@@ -49,9 +49,16 @@ async fn acquire_until_the_stop(
     client: &LeaseClient,
     grants: &watch::Sender<usize>,
 ) -> Result<Vec<Lease>, Failed> {
-    let mut leases = Vec::new();
-    while *grants.borrow() < GRANTS_MAX {
-        match client.lock(site.name()).try_acquire().await {
+    let (mut leases, mut count) = (Vec::new(), grants.subscribe());
+    loop {
+        // `acquire` retries, so a store that throttles these tasks does not fail the case.
+        let lock = client.lock(site.name());
+        let result = tokio::select! {
+            biased;
+            _ = count.wait_for(|grants| *grants >= GRANTS_MAX) => break,
+            result = lock.acquire() => result,
+        };
+        match result {
             Ok(lease) => leases.push(lease),
             Err(_) if *grants.borrow() >= GRANTS_BEFORE => break,
             Err(error) => return Err(error.into()),
