@@ -12,10 +12,14 @@ use crate::{Bench, Failed};
 
 /// With several writes under way, one is usually waiting for the disk.
 const TASKS: usize = 8;
-/// The server stops after so many grants.
-const GRANTS_BEFORE: usize = 40;
 /// Bounds the load if a server is slow to stop.
 const GRANTS_MAX: usize = 200;
+
+/// After how many grants the server stops, and after how many the tasks start no further acquire.
+fn counts(site: &Site) -> (usize, usize) {
+    let most = GRANTS_MAX.min(site.sizes.leases.saturating_sub(TASKS)).max(1);
+    (most.div_ceil(5), most)
+}
 
 /// A store that declares durability keeps every grant that it has acknowledged, also those just before its server stops.
 pub(crate) async fn restart_loses_no_recent_grant(bench: Bench) -> Result<(), Failed> {
@@ -23,13 +27,15 @@ pub(crate) async fn restart_loses_no_recent_grant(bench: Bench) -> Result<(), Fa
         let turn = turn::take().await?;
         let link = site.link(Duration::ZERO).await?;
         let (client, grants) = (link.patient_client().await?, watch::Sender::new(0));
+        let (before, most) = counts(site);
         let restart = async {
-            grants.subscribe().wait_for(|grants| *grants >= GRANTS_BEFORE).await?;
+            grants.subscribe().wait_for(|grants| *grants >= before).await?;
             site.hook(async |control| control.begin(Condition::Restart).await).await?;
-            grants.send_replace(GRANTS_MAX);
+            grants.send_replace(most);
             site.hook(async |control| control.end(Condition::Restart).await).await
         };
-        let acquires = try_join_all((0..TASKS).map(|_| acquire_until_the_stop(site, &client, &grants)));
+        let acquires =
+            try_join_all((0..TASKS.min(most)).map(|_| acquire_until_the_stop(site, &client, &grants)));
         let (leases, _) = tokio::try_join!(acquires, restart)?;
         drop(turn);
 
@@ -49,18 +55,19 @@ async fn acquire_until_the_stop(
     client: &LeaseClient,
     grants: &watch::Sender<usize>,
 ) -> Result<Vec<Lease>, Failed> {
+    let (before, most) = counts(site);
     let (mut leases, mut count) = (Vec::new(), grants.subscribe());
     loop {
         // `acquire` retries, so a store that throttles these tasks does not fail the case.
         let lock = client.lock(site.name());
         let result = tokio::select! {
             biased;
-            _ = count.wait_for(|grants| *grants >= GRANTS_MAX) => break,
+            _ = count.wait_for(|grants| *grants >= most) => break,
             result = lock.acquire() => result,
         };
         match result {
             Ok(lease) => leases.push(lease),
-            Err(_) if *grants.borrow() >= GRANTS_BEFORE => break,
+            Err(_) if *grants.borrow() >= before => break,
             Err(error) => return Err(error.into()),
         }
         grants.send_modify(|grants| *grants += 1);
