@@ -93,11 +93,17 @@ impl Collection {
         }
     }
 
-    async fn change(&mut self, command: Document) -> Result<Counts, StoreError> {
+    /// As [`Self::run`], for a command with a write concern.
+    async fn run_durably(&mut self, command: Document) -> Result<Document, StoreError> {
         let reply = self.run(command).await?;
-        if let Ok(error) = reply.get_document("writeConcernError") {
-            return Err(error::of_write_concern(error));
+        match reply.get_document("writeConcernError") {
+            Ok(error) => Err(error::of_write_concern(error)),
+            Err(_) => Ok(reply),
         }
+    }
+
+    async fn change(&mut self, command: Document) -> Result<Counts, StoreError> {
+        let reply = self.run_durably(command).await?;
         if let Some(error) = reply.get_array("writeErrors").into_iter().flatten().find_map(Bson::as_document)
         {
             // Another client has created the record since the upsert looked for it. An upsert is the first statement.
@@ -153,6 +159,19 @@ impl RecordStore for Collection {
             *self.link.meta.lock() = Some(readings[at].clone());
         }
         Ok(readings)
+    }
+
+    /// A linearizable read is durable already.
+    async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
+        if self.link.topology != Topology::Standalone {
+            return self.read(key).await;
+        }
+        let reply = self.run_durably(commands::read_journalled(&self.link.config, key)).await?;
+        match reply.get_document("value") {
+            Ok(found) => reading(key, &doc! { "now": found.get("now"), "found": [found] }.into()),
+            // Without a document, the reply has no time.
+            Err(_) => Ok(Reading::new(None, self.read(key).await?.now_us)),
+        }
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {

@@ -41,6 +41,18 @@ pub(crate) fn read(config: &MongodbConfig, topology: Topology, keys: &[String]) 
     }
 }
 
+/// Returns the record with the time in `now`, once a standalone server has flushed its journal. It changes nothing, but only a
+/// write command takes a write concern.
+pub(crate) fn read_journalled(config: &MongodbConfig, key: &str) -> Document {
+    let command = doc! {
+        "findAndModify": config.collection(),
+        "query": { "_id": key },
+        "update": { "$setOnInsert": { "v": "" } },
+        "fields": { "v": 1, "b": 1, "now": "$$NOW" },
+    };
+    durably(config, Topology::Standalone, command)
+}
+
 /// A read whose `operationTime` follows every write that has completed.
 pub(crate) fn read_nothing(config: &MongodbConfig, topology: Topology) -> Document {
     doc! {

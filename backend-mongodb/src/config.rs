@@ -153,6 +153,8 @@ impl MongodbConfig {
     pub(crate) fn options(&self) -> Options {
         let mut options = Options::new("mongodb");
         options.durability = Durability::Replicated;
+        // Only a standalone server has it, but a replica set's address may later lead to one.
+        options.has_early_visibility = true;
         options.clock_skew = self.skew.unwrap_or(Self::SKEW);
         options.poll_interval = self.poll_interval;
         options.can_list = true;

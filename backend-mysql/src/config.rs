@@ -108,6 +108,7 @@ impl MysqlConfig {
     pub(crate) fn options(&self) -> Options {
         let mut options = Options::new("mysql");
         options.durability = Durability::Disk;
+        options.has_early_visibility = true;
         options.can_list = true;
         options.keys_per_read = 256;
         options.keys_per_write = 128;

@@ -205,6 +205,19 @@ impl RecordStore for Table {
         readings(self.rows(sql).await?, keys)
     }
 
+    /// Without a binlog, InnoDB shows a commit before it has flushed it. Only a commit that changes a row waits for the log, so
+    /// this adds or removes a space after the record's JSON. The version stays, and no other client's write conflicts.
+    async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
+        let keys = [key.to_owned()];
+        let sql = format!(
+            "{}; UPDATE `{}` SET body = IF(RIGHT(body, 1) = ' ', RTRIM(body), CONCAT(body, ' ')) WHERE name = {}",
+            self.select_sql(&keys),
+            self.name,
+            literal(key)
+        );
+        Ok(readings(self.rows(sql).await?, &keys)?.remove(0))
+    }
+
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
         // A literal has twice the size of its value.
         let parameter = (!self.fit([(key, body)].into_iter())).then_some(&body.bytes[..]);

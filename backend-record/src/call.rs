@@ -85,6 +85,7 @@ impl Client {
             began: self.context.attempt_began(),
             requests: 0,
             reads: Does::Read,
+            flush: Flush::None,
             op,
             name,
             effect: Effect::None,
@@ -151,6 +152,14 @@ pub(crate) struct Slot<T> {
     pub(crate) timing: Timing,
 }
 
+/// Which of a call's reads waits for the store's flush.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Flush {
+    None,
+    NextRead,
+    LastRead,
+}
+
 #[derive(Clone)]
 pub(crate) struct Call<'a> {
     pub(crate) client: &'a Client,
@@ -159,6 +168,7 @@ pub(crate) struct Call<'a> {
     began: BootTime,
     requests: u32,
     reads: Does,
+    flush: Flush,
     op: &'static str,
     name: Option<&'a LeaseName>,
     effect: Effect,
@@ -311,10 +321,21 @@ impl Call<'_> {
         Err(self.error(kind, "other clients keep changing the record"))
     }
 
+    /// Whether the last read may stand for a write, because no crash can undo what it returned. If not, the caller must read
+    /// that record again, alone, and that read waits for the store's flush.
+    pub(crate) fn vouch_for_read(&mut self) -> bool {
+        if self.client.options.has_early_visibility && self.flush != Flush::LastRead {
+            self.flush = Flush::NextRead;
+        }
+        self.flush != Flush::NextRead
+    }
+
     /// Reads any number of records, in concurrent requests if one is not enough. If the last key is `meta`, it is read no
     /// earlier than the others.
     pub(crate) async fn read_many(&mut self, keys: Vec<String>) -> Result<Vec<Raw>, BackendError> {
         let Options { keys_per_read, connections, .. } = self.client.options;
+        self.flush =
+            if self.flush == Flush::NextRead && keys.len() == 1 { Flush::LastRead } else { Flush::None };
         if keys.len() <= keys_per_read {
             return self.read_once(&keys).await;
         }
@@ -341,10 +362,16 @@ impl Call<'_> {
         }
         let (keys, context) = (Arc::<[String]>::from(keys), self.client.context.clone());
         let (asked, clock) = (Arc::clone(&keys), Arc::clone(context.clock()));
+        let waits_for_flush = self.flush == Flush::LastRead;
         let (sent, readings) = self
             .send(self.reads, move |store| {
                 let (keys, sent) = (Arc::clone(&asked), clock.now());
-                Box::pin(async move { Ok((sent, store.read_many(&keys).await?)) })
+                Box::pin(async move {
+                    match waits_for_flush {
+                        true => Ok((sent, vec![store.read_durably(&keys[0]).await?])),
+                        false => Ok((sent, store.read_many(&keys).await?)),
+                    }
+                })
             })
             .await?;
         if readings.len() != keys.len() {
@@ -480,7 +507,8 @@ impl Call<'_> {
         loop {
             let mut slot = self.read(key.clone()).await?;
             let (result, is_changed) = change(&mut slot);
-            if !is_changed || self.swap(&mut slot).await? {
+            let is_done = if is_changed { self.swap(&mut slot).await? } else { self.vouch_for_read() };
+            if is_done {
                 return Ok(result);
             }
         }

@@ -277,11 +277,14 @@ impl Call<'_> {
             // The write of an abandoned acquire may be in flight, or the renewal of a reader that has expired. A new version
             // makes it conflict (I7, I8).
             let may_follow = request.claim.token.is_none() || seen.listed(request.claim.owner).is_some();
+            let is_named = seen.slot.data.owner == Some(StoredOwner(request.claim.owner));
             let is_done = match (write, seen.live().cloned()) {
                 (Write::Nothing, None) if may_follow => self.vacate(&mut seen).await?,
                 (Write::Nothing, Some(group)) if may_follow && seen.readers.group.is_some() => {
                     self.apply(&mut seen, Write::Put(group)).await?
                 }
+                // An earlier try may have ended the grant.
+                (Write::Nothing, _) if request.claim.token.is_some() && !is_named => self.vouch_for_read(),
                 (write, _) => self.apply(&mut seen, write).await?,
             };
             if is_done {
@@ -305,7 +308,12 @@ impl Call<'_> {
                 readers.extend(ended.iter().filter(|it| **it != owner.0).map(OwnerId::fingerprint));
                 lease.revoked = Some(Revoked { owner, by, reason, readers });
             }
-            if self.apply(&mut seen, write).await? {
+            let is_done = match write {
+                // An earlier try may have ended the grant.
+                Write::Nothing => self.vouch_for_read(),
+                write => self.apply(&mut seen, write).await?,
+            };
+            if is_done {
                 return Ok(released);
             }
         }

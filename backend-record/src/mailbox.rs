@@ -74,6 +74,11 @@ impl Mailboxes {
         (self.is_open, self.misses) = (true, 0);
     }
 
+    /// Makes the next look read the lease record alone.
+    pub(crate) fn close(&mut self) {
+        self.is_open = false;
+    }
+
     /// The lease record, after reading the mailboxes with it.
     pub(crate) async fn look(&mut self, call: &mut Call<'_>, name: &LeaseName) -> Result<Seen, BackendError> {
         self.slots.clear();

@@ -13,6 +13,9 @@ pub struct Options {
     /// The failures that a write survives. Declare [`Durability::Replicated`] only if no failover can undo a write that was
     /// acknowledged. Default: [`Durability::Process`].
     pub durability: Durability,
+    /// Whether a read can return a write that is not yet durable. Such a store must implement
+    /// [`RecordStore::read_durably`](crate::RecordStore::read_durably). Default: no.
+    pub has_early_visibility: bool,
     /// The store's time is rounded down by less than this: a second for an HTTP `Date`. Default: 1 ms.
     pub clock_resolution: Duration,
     /// How far apart the clocks of the servers that answer reads may be. **If they differ by more, a client that has just
@@ -85,6 +88,7 @@ impl Options {
         Options {
             name,
             durability: Durability::Process,
+            has_early_visibility: false,
             clock_resolution: Duration::from_millis(1),
             clock_skew: Duration::ZERO,
             can_list: false,

@@ -323,6 +323,10 @@ impl Call<'_> {
             {
                 continue;
             }
+            if carried.is_some() && !renewed.is_empty() && !self.vouch_for_read() {
+                mailboxes.close();
+                continue;
+            }
             if carried.is_some() || self.apply(&mut seen, write).await? {
                 for (nth, (at, _)) in renewed.iter().enumerate() {
                     // The countdown starts with its stamp's read. From the first read, the reader would be due again at once.
@@ -356,7 +360,11 @@ impl Call<'_> {
             let is_as_good = changes >= 2 && stamp_us >= first_read_us && ttl >= renewal.store_ttl;
             let is_joint = renewal.is_joint && seen.readers.group.is_none();
             if is_joint && is_as_good && new.token == old.token && !seen.slot.data.is_pending {
-                return Ok(answer);
+                if self.vouch_for_read() {
+                    return Ok(answer);
+                }
+                seen = self.look(name).await?;
+                continue;
             }
             // A reader must not join a grant that its founder has yet to check, and would withdraw.
             let is_unchecked = std::mem::take(&mut seen.slot.data.is_pending)

@@ -45,6 +45,7 @@ pub enum Change {
 /// | `read_many`, with `Options::keys_per_read` | fewer requests for waiters, readers and semaphores |
 /// | `replace_many`, with `Options::keys_per_write` | two requests for a batch of renewals |
 /// | `write_then_read` | two requests for an acquire |
+/// | `read_durably`, with `Options::has_early_visibility` | safety in a crash, if reads can return a write before its flush |
 /// | `is_crowded`; `is_overcrowded`, with `Options::has_connection_limit` | waiters that leave connections to others |
 /// | `watch`, with `Options::can_watch` | notifications instead of polling |
 /// | `handshake` | checks of the server when a client connects |
@@ -96,6 +97,19 @@ pub trait RecordStore: Send + 'static {
             readings.push(self.read(key).await?);
         }
         Ok(readings)
+    }
+
+    /// As [`read`](Self::read), but returns a record only once its version is as durable as an acknowledged write. The backend
+    /// calls it before a read alone confirms a renewal or a repeated write. Declare it in
+    /// [`Options::has_early_visibility`](crate::Options::has_early_visibility).
+    ///
+    /// Read and flush in one request: after a restart between two, the flush would succeed although the version is lost.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
+        let _ = key;
+        Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot make a read wait for its flush"))
     }
 
     /// Replaces up to [`Options::keys_per_write`](crate::Options::keys_per_write) existing records, each if its version is the

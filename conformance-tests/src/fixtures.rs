@@ -28,11 +28,13 @@ use leasehold_core::{
 
 mod closing;
 mod failing;
+mod flush;
 pub(crate) mod joining;
 mod line;
 
 pub use closing::close_amid_calls;
 pub use failing::{all_that_is_shown, errors_of_every_call};
+pub use flush::repeat_waits_for_the_flush;
 pub use joining::{Observer, join_queue};
 pub use line::{
     join_line, line_closes_a_gap, line_is_served_in_order, line_passes_over_the_dead, stand_in_line,

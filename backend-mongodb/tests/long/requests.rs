@@ -128,6 +128,7 @@ async fn a_standalone_server_grants_nothing_before_its_journal_is_flushed() {
         grant(&backend, name).await;
         assert!(began.elapsed() >= flush, "{name} was granted after {:?}", began.elapsed());
     }
+    leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, flush).await;
 
     server.stop();
     server.restart().expect("restarted");

@@ -12,10 +12,10 @@ use leasehold_core::{
 };
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, rights_sql, schema_sql};
 use leasehold_record::RecordBackend;
-use leasehold_testkit::eventually;
 use leasehold_testkit::mysql::{MYSQL, MysqlServer};
 use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
+use leasehold_testkit::{Scratch, SlowDisk, eventually};
 use sqlx::{Connection, MySqlConnection};
 
 static WATCHDOG: LazyLock<Watchdog> = LazyLock::new(|| Watchdog::start().expect("a watchdog"));
@@ -53,6 +53,18 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, BackendError>, kind: Err
     let error = result.expect_err(advice);
     assert_eq!((error.kind(), error.effect()), (kind, Effect::None), "{error}");
     assert!(error.message().contains(advice), "{error}");
+}
+
+#[tokio::test]
+async fn nothing_is_confirmed_by_a_write_that_is_visible_before_its_flush() {
+    let flush = Duration::from_millis(100);
+    let disk = SlowDisk::build(flush).expect("a C compiler");
+    // In `/dev/shm`, MariaDB maps its log and never flushes it.
+    let mut server = MysqlServer::start_in(Scratch::new(), &[]).expect("a server");
+    server.crash();
+    server.start_again_on(Some(&disk)).expect("restarted");
+    let backend = connect(&config(&server, "flush")).await.expect("connected");
+    leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, flush).await;
 }
 
 #[tokio::test]

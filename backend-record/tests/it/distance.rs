@@ -2,6 +2,7 @@
 
 mod admission;
 mod burst;
+mod crash;
 mod crowd;
 mod overload;
 mod traffic;
@@ -32,6 +33,8 @@ struct Server {
     forbidden: Option<&'static str>,
     /// If set, writes are never answered, and counted here.
     hung_writes: Option<usize>,
+    /// The records on the disk, while its flush hangs. Reads then show later writes, which are never answered.
+    flushed: Option<HashMap<String, (String, Vec<u8>)>>,
     /// How long each of the remaining calls of the handshake takes.
     handshake: VecDeque<Duration>,
     connections_max: Option<usize>,
@@ -113,7 +116,11 @@ impl Link {
             }
             Ok(count)
         };
-        self.ask(apply).await
+        let is_stalled = self.server.lock().flushed.is_some();
+        match self.ask(apply).await {
+            Ok(1..) if is_stalled => std::future::pending().await,
+            result => result,
+        }
     }
 }
 
@@ -135,6 +142,13 @@ impl RecordStore for Link {
                 .collect()),
         };
         self.ask(read).await
+    }
+
+    async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
+        if self.server.lock().flushed.is_some() {
+            std::future::pending::<()>().await;
+        }
+        self.read(key).await
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {

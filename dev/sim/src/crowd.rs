@@ -17,8 +17,15 @@ use crate::records::Records;
 use crate::search::Outcome;
 
 /// What has to happen in a search that is to prove something.
-pub(crate) const REQUIRED: &[&str] =
-    &["renewal posted", "reply lost: swap", "process restarted", "coarse clock", "batch read", "reader lost"];
+pub(crate) const REQUIRED: &[&str] = &[
+    "renewal posted",
+    "reply lost: swap",
+    "process restarted",
+    "coarse clock",
+    "batch read",
+    "durable read",
+    "reader lost",
+];
 
 const NAME: &str = "doc";
 /// The other processes read.

@@ -82,6 +82,8 @@ impl Records {
         (options.op_timeout, options.has_queue) = (timeout, rng.bool());
         options.keys_per_read = if rng.bool() { 64 } else { 1 };
         options.keys_per_write = options.keys_per_read;
+        // As on MySQL and MongoDB. The store never crashes, so this tests only the extra reads.
+        options.has_early_visibility = options.keys_per_read > 1;
         options.poll_interval = Duration::from_millis(250);
         if rng.bool() {
             Counts::add("coarse clock");
@@ -227,6 +229,11 @@ impl Connection {
 impl RecordStore for Connection {
     async fn read(&mut self, key: &str) -> Result<Reading, StoreError> {
         Ok(self.read_many(&[key.to_owned()]).await?.remove(0))
+    }
+
+    async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
+        Counts::add("durable read");
+        self.read(key).await
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {

@@ -5,13 +5,14 @@ use super::*;
 const MS: Duration = Duration::from_millis(1);
 
 impl Far {
-    fn queued(batch: usize) -> Self {
+    pub(super) fn queued(batch: usize) -> Self {
         let mut far = Far::new(NEAR, batch);
-        far.options.has_queue = true;
+        // Early visibility costs a carried renewal one more round trip.
+        (far.options.has_queue, far.options.has_early_visibility) = (true, true);
         far
     }
 
-    async fn readers(&self, count: usize, ttl: Duration) -> Vec<Lease> {
+    pub(super) async fn readers(&self, count: usize, ttl: Duration) -> Vec<Lease> {
         let mut leases = Vec::new();
         for _ in 0..count {
             let lock = self.client().await.lock("doc").shared().ttl(ttl);

@@ -1,0 +1,91 @@
+//! A store that shows writes before its flush, so that a crash can undo what a read has returned.
+
+use leasehold_core::ForceRelease;
+use serde_json::Value;
+
+use super::*;
+
+impl Far {
+    fn stall_the_flush(&self) {
+        let mut server = self.server.lock();
+        server.flushed = Some(server.records.clone());
+    }
+
+    fn request(&self) -> AcquireRequest {
+        AcquireRequest::new(name(), OwnerId::random(), TTL, self.time.watchdog().context().now())
+    }
+
+    /// The time that each reader would have left after a crash, in rising order.
+    fn left_on_the_disk(&self) -> Vec<Duration> {
+        let now_us = self.time.watchdog().context().clock().unix_micros();
+        let bytes = self.server.lock().flushed.as_ref().expect("stalled")["lease/doc"].1.clone();
+        let record: Value = serde_json::from_slice(&bytes).expect("JSON");
+        let left = |reader: &Value| {
+            let number = |field: &str| reader[field].as_u64().expect("a number");
+            Duration::from_micros((number("stamp_us") + number("ttl_ns") / 1_000).saturating_sub(now_us))
+        };
+        let mut left: Vec<_> =
+            record["data"]["readers"].as_array().expect("readers").iter().map(left).collect();
+        left.sort();
+        left
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_reader_counts_on_a_carried_renewal_that_a_crash_would_undo() {
+    for round in 0..8 {
+        let far = Far::queued(256);
+        let leases = far.readers(20, TTL).await;
+        far.server.lock().round_trip = Duration::from_millis(200);
+        sleep(TTL / 4 + Duration::from_millis(400) * round).await;
+        far.stall_the_flush();
+        sleep(TTL / 6).await;
+        let mut believed: Vec<_> = leases.iter().map(Lease::remaining).collect();
+        believed.sort();
+        let stored = far.left_on_the_disk();
+        assert_eq!(stored.len(), believed.len());
+        assert!(believed.iter().zip(&stored).all(|(it, most)| it <= most), "{believed:?} exceed {stored:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_member_of_a_group_counts_on_a_renewal_that_a_crash_would_undo() {
+    let far = Far::queued(256);
+    let clients = join_all((0..4).map(|_| far.backend())).await;
+    let mut request = far.request();
+    request.is_joint = true;
+    granted(clients[0].acquire(&request).await).expect("free");
+    let mut renewal = Renewal::new(request.claim(), TTL, request.sent_at);
+    renewal.is_joint = true;
+    let renew = async |client: &RecordBackend| client.renew(std::slice::from_ref(&renewal)).await.remove(0);
+    let answers = join_all(clients.iter().map(renew)).await;
+    assert!(answers.iter().all(|it| matches!(it, Ok(RenewAnswer::Renewed { .. }))), "{answers:?}");
+
+    far.stall_the_flush();
+    let answers = join_all(clients.iter().map(renew)).await;
+    assert!(answers.iter().all(Result::is_err), "{answers:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_call_succeeds_only_once_the_first_try_is_flushed() {
+    let mut far = Far::queued(256);
+    far.options.can_list = true;
+    let client = far.backend().await;
+    let held = granted(client.acquire(&far.request()).await).expect("free");
+    let (fenced, admin) = (client.facets().fenced.expect("offered"), client.facets().admin.expect("offered"));
+    let successes = async || {
+        [
+            fenced.advance(&name(), held.token).await.is_ok(),
+            admin.raise_floor(None, held.token).await.is_ok(),
+            client.release(&ReleaseRequest::new(held.claim(), held.anchor)).await.is_ok(),
+            admin
+                .force_release(&ForceRelease::new(name(), held.token, "ops", "stuck", held.anchor))
+                .await
+                .is_ok(),
+        ]
+    };
+    far.stall_the_flush();
+    assert_eq!([successes().await, successes().await], [[false; 4]; 2]);
+    far.server.lock().flushed = None;
+    assert_eq!(successes().await, [true; 4]);
+}
