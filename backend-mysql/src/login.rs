@@ -27,7 +27,7 @@ fn session(config: &MysqlConfig) -> String {
          SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
          SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', \
          'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode', \
-         'group_replication_consistency', 'max_connections'); \
+         'group_replication_consistency', 'max_connections', 'log_bin'); \
          SHOW GLOBAL STATUS LIKE 'Threads_connected'"
     )
 }
@@ -75,7 +75,9 @@ pub(crate) async fn log_in_asking(
     }
     let packet_bytes_max =
         shown.get("max_allowed_packet").and_then(|value| value.parse().ok()).unwrap_or(usize::MAX);
-    Ok((Table::new(connection, config, packet_bytes_max, is_crowded(&shown, Guest::New)), answer))
+    let mut table = Table::new(connection, config, packet_bytes_max, is_crowded(&shown, Guest::New));
+    table.has_binlog = shown.get("log_bin").is_some_and(|value| value == "ON");
+    Ok((table, answer))
 }
 
 /// Returns the rows of [`session`], and those of `question`.

@@ -29,6 +29,8 @@ pub(crate) struct Table {
     packet_bytes_max: usize,
     is_crowded: bool,
     may_be_unencrypted: bool,
+    /// With a binlog, a commit becomes visible only after its flush.
+    pub(crate) has_binlog: bool,
 }
 
 /// More than a statement's packet needs besides its values.
@@ -82,6 +84,7 @@ impl Table {
             packet_bytes_max,
             is_crowded,
             may_be_unencrypted,
+            has_binlog: false,
         }
     }
 
@@ -208,6 +211,9 @@ impl RecordStore for Table {
     /// Without a binlog, InnoDB shows a commit before it has flushed it. Only a commit that changes a row waits for the log, so
     /// this adds or removes a space after the record's JSON. The version stays, and no other client's write conflicts.
     async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
+        if self.has_binlog {
+            return self.read(key).await;
+        }
         let keys = [key.to_owned()];
         let sql = format!(
             "{}; UPDATE `{}` SET body = IF(RIGHT(body, 1) = ' ', RTRIM(body), CONCAT(body, ' ')) WHERE name = {}",

@@ -10,7 +10,7 @@ use leasehold_core::{
     RecordKind, Released, Removal, Thoroughness, Token, Verification, async_trait,
 };
 
-use crate::call::{Call, Client, Slot};
+use crate::call::{Call, Client, Slot, Update};
 use crate::format::{Data, Lease, META, Meta, Queue, StoredToken, Values};
 use crate::pool::Does;
 use crate::scan::Scan;
@@ -128,7 +128,7 @@ impl LeaseAdmin for Client {
         let raised = call.update(META.to_owned(), |slot: &mut Slot<Meta>| {
             let floor = Token::from_parts(slot.data.epoch.saturating_add(1), 0);
             floor.iter().for_each(|floor| slot.data.raise_floor(*floor));
-            (floor, floor.is_ok())
+            (floor, if floor.is_ok() { Update::Write } else { Update::Refuse })
         });
         let floor =
             raised.await?.map_err(|error| call.error(ErrorKind::TokenRegression, error.to_string()))?;

@@ -160,6 +160,22 @@ enum Flush {
     LastRead,
 }
 
+/// What a change of [`Call::update`] has decided.
+#[derive(Clone, Copy)]
+pub(crate) enum Update {
+    Write,
+    /// It succeeds, because the record has the change already.
+    Keep,
+    /// It promises nothing, so it needs no durable record.
+    Refuse,
+}
+
+impl Update {
+    pub(crate) fn write_if(is_changed: bool) -> Self {
+        if is_changed { Update::Write } else { Update::Keep }
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Call<'a> {
     pub(crate) client: &'a Client,
@@ -497,17 +513,21 @@ impl Call<'_> {
         }
     }
 
-    /// Applies `change` to the current record until the write succeeds. `change` also returns whether to write.
+    /// Applies `change` to the current record until the write succeeds, or none is needed.
     pub(crate) async fn update<T: Data, R: Send>(
         &mut self,
         key: String,
-        mut change: impl FnMut(&mut Slot<T>) -> (R, bool) + Send,
+        mut change: impl FnMut(&mut Slot<T>) -> (R, Update) + Send,
     ) -> Result<R, BackendError> {
         self.forget_conflicts();
         loop {
             let mut slot = self.read(key.clone()).await?;
-            let (result, is_changed) = change(&mut slot);
-            let is_done = if is_changed { self.swap(&mut slot).await? } else { self.vouch_for_read() };
+            let (result, update) = change(&mut slot);
+            let is_done = match update {
+                Update::Write => self.swap(&mut slot).await?,
+                Update::Keep => self.vouch_for_read(),
+                Update::Refuse => true,
+            };
             if is_done {
                 return Ok(result);
             }
@@ -539,7 +559,7 @@ impl Call<'_> {
         let meta = self.update(META.to_owned(), |slot: &mut Slot<Meta>| {
             let before = slot.data;
             change(&mut slot.data);
-            (slot.data, slot.data != before)
+            (slot.data, Update::write_if(slot.data != before))
         });
         meta.await.inspect(|meta| *self.client.meta.lock() = *meta)
     }

@@ -7,7 +7,7 @@ use leasehold_core::{
     BackendError, Fenced, FencedStore, FencedValue, LeaseName, Stale, Token, async_trait, refuse_fenced,
 };
 
-use crate::call::{Call, Client, Slot};
+use crate::call::{Call, Client, Slot, Update};
 use crate::format::{Data, Lease, META, StoredToken, Value, Values};
 
 impl Client {
@@ -22,9 +22,9 @@ impl Client {
         let mark = Some(StoredToken(token));
         let decide = |slot: &mut Slot<Values>| match std::mem::replace(&mut slot.data.mark, mark) {
             Some(StoredToken(highest)) if highest > token => {
-                (Fenced::Stale(Stale { presented: token, highest }), false)
+                (Fenced::Stale(Stale { presented: token, highest }), Update::Refuse)
             }
-            before => (Fenced::Accepted, change(&mut slot.data) || before != mark),
+            before => (Fenced::Accepted, Update::write_if(change(&mut slot.data) || before != mark)),
         };
         self.call(op, Some(name)).update(Values::key(name), decide).await
     }

@@ -1,6 +1,6 @@
 //! A store that shows writes before its flush, so that a crash can undo what a read has returned.
 
-use leasehold_core::ForceRelease;
+use leasehold_core::{Fenced, ForceRelease};
 use serde_json::Value;
 
 use super::*;
@@ -88,4 +88,14 @@ async fn a_repeated_call_succeeds_only_once_the_first_try_is_flushed() {
     assert_eq!([successes().await, successes().await], [[false; 4]; 2]);
     far.server.lock().flushed = None;
     assert_eq!(successes().await, [true; 4]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_token_is_refused_without_a_flush() {
+    let far = Far::queued(256);
+    let client = far.backend().await;
+    let fenced = client.facets().fenced.expect("offered");
+    fenced.advance(&name(), Token::new(2).expect("legal")).await.expect("an answer");
+    far.stall_the_flush();
+    assert!(matches!(fenced.advance(&name(), Token::FIRST).await, Ok(Fenced::Stale(_))));
 }
