@@ -11,20 +11,23 @@ use crate::call::{Call, Client, Slot, Update};
 use crate::format::{Data, Lease, META, StoredToken, Value, Values};
 
 impl Client {
-    /// Applies `change` unless `token` is stale. It returns whether it changed the values.
+    /// Applies `change` unless `token` is stale. A raised mark is written whatever `change` returns.
     async fn fence(
         &self,
         op: &'static str,
         name: &LeaseName,
         token: Token,
-        mut change: impl FnMut(&mut Values) -> bool + Send,
+        mut change: impl FnMut(&mut Values) -> Update + Send,
     ) -> Result<Fenced, BackendError> {
         let mark = Some(StoredToken(token));
         let decide = |slot: &mut Slot<Values>| match std::mem::replace(&mut slot.data.mark, mark) {
             Some(StoredToken(highest)) if highest > token => {
                 (Fenced::Stale(Stale { presented: token, highest }), Update::Refuse)
             }
-            before => (Fenced::Accepted, Update::write_if(change(&mut slot.data) || before != mark)),
+            before => {
+                let update = change(&mut slot.data);
+                (Fenced::Accepted, if before == mark { update } else { Update::Write })
+            }
         };
         self.call(op, Some(name)).update(Values::key(name), decide).await
     }
@@ -41,7 +44,7 @@ impl Call<'_> {
 #[async_trait]
 impl FencedStore for Client {
     async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fence("advance", name, token, |_| false).await
+        self.fence("advance", name, token, |_| Update::Keep).await
     }
 
     async fn put(
@@ -54,7 +57,7 @@ impl FencedStore for Client {
         refuse_fenced(self.options.name, key, value)?;
         let put = |data: &mut Values| {
             data.values.insert(key.to_owned(), stored(value, token));
-            true
+            Update::Write
         };
         self.fence("put", name, token, put).await
     }
@@ -105,7 +108,8 @@ impl FencedStore for Client {
     }
 
     async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fence("purge", name, token, |data| !std::mem::take(&mut data.values).is_empty()).await
+        let purge = |data: &mut Values| Update::write_if(!std::mem::take(&mut data.values).is_empty());
+        self.fence("purge", name, token, purge).await
     }
 
     fn overlaps_reads(&self) -> bool {
@@ -130,11 +134,14 @@ impl ConditionalPut for Client {
         refuse_fenced(self.options.name, key, value)?;
         let (seen, mut is_unchanged) = (seen.map(|seen| stored(&seen.value, seen.token)), true);
         let put = |data: &mut Values| {
-            is_unchanged = data.values.get(key) == seen.as_ref();
-            if is_unchanged {
-                data.values.insert(key.to_owned(), stored(value, token));
+            let (found, new) = (data.values.get(key), stored(value, token));
+            is_unchanged = found == seen.as_ref();
+            if !is_unchanged {
+                // An earlier try may have written it, and the caller will then count on it.
+                return if found == Some(&new) { Update::Keep } else { Update::Refuse };
             }
-            is_unchanged
+            data.values.insert(key.to_owned(), new);
+            Update::Write
         };
         let fenced = self.fence("put", name, token, put).await?;
         Ok(is_unchanged.then_some(fenced))

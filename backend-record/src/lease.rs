@@ -229,6 +229,16 @@ impl Call<'_> {
         Ok((is_written, raw))
     }
 
+    /// As [`Call::apply`]. A record without an owner may be the write of an earlier try, which must be durable.
+    async fn apply_release(&mut self, seen: &mut Seen, write: Write) -> Result<bool, BackendError> {
+        match write {
+            Write::Nothing if seen.slot.version.is_some() && seen.slot.data.owner.is_none() => {
+                Ok(self.vouch_for_read())
+            }
+            write => self.apply(seen, write).await,
+        }
+    }
+
     /// Writes the record of a free name, with its last token, if the record is unchanged.
     pub(crate) async fn vacate(&mut self, seen: &mut Seen) -> Result<bool, BackendError> {
         let Lease { token, revoked, .. } = std::mem::take(&mut seen.slot.data);
@@ -277,15 +287,12 @@ impl Call<'_> {
             // The write of an abandoned acquire may be in flight, or the renewal of a reader that has expired. A new version
             // makes it conflict (I7, I8).
             let may_follow = request.claim.token.is_none() || seen.listed(request.claim.owner).is_some();
-            let is_named = seen.slot.data.owner == Some(StoredOwner(request.claim.owner));
             let is_done = match (write, seen.live().cloned()) {
                 (Write::Nothing, None) if may_follow => self.vacate(&mut seen).await?,
                 (Write::Nothing, Some(group)) if may_follow && seen.readers.group.is_some() => {
                     self.apply(&mut seen, Write::Put(group)).await?
                 }
-                // An earlier try may have ended the grant.
-                (Write::Nothing, _) if request.claim.token.is_some() && !is_named => self.vouch_for_read(),
-                (write, _) => self.apply(&mut seen, write).await?,
+                (write, _) => self.apply_release(&mut seen, write).await?,
             };
             if is_done {
                 return Ok(released);
@@ -308,12 +315,7 @@ impl Call<'_> {
                 readers.extend(ended.iter().filter(|it| **it != owner.0).map(OwnerId::fingerprint));
                 lease.revoked = Some(Revoked { owner, by, reason, readers });
             }
-            let is_done = match write {
-                // An earlier try may have ended the grant.
-                Write::Nothing => self.vouch_for_read(),
-                write => self.apply(&mut seen, write).await?,
-            };
-            if is_done {
+            if self.apply_release(&mut seen, write).await? {
                 return Ok(released);
             }
         }

@@ -1,6 +1,6 @@
 //! A store that shows writes before its flush, so that a crash can undo what a read has returned.
 
-use leasehold_core::{Fenced, ForceRelease};
+use leasehold_core::{Fenced, ForceRelease, Released};
 use serde_json::Value;
 
 use super::*;
@@ -73,8 +73,10 @@ async fn a_repeated_call_succeeds_only_once_the_first_try_is_flushed() {
     let client = far.backend().await;
     let held = granted(client.acquire(&far.request()).await).expect("free");
     let (fenced, admin) = (client.facets().fenced.expect("offered"), client.facets().admin.expect("offered"));
+    let (values, other) = (fenced.conditional().expect("offered"), LeaseName::new("other").expect("legal"));
     let successes = async || {
         [
+            values.put_if(&other, "key", None, b"value", held.token).await.is_ok(),
             fenced.advance(&name(), held.token).await.is_ok(),
             admin.raise_floor(None, held.token).await.is_ok(),
             client.release(&ReleaseRequest::new(held.claim(), held.anchor)).await.is_ok(),
@@ -85,17 +87,34 @@ async fn a_repeated_call_succeeds_only_once_the_first_try_is_flushed() {
         ]
     };
     far.stall_the_flush();
-    assert_eq!([successes().await, successes().await], [[false; 4]; 2]);
+    assert_eq!([successes().await, successes().await], [[false; 5]; 2]);
     far.server.lock().flushed = None;
-    assert_eq!(successes().await, [true; 4]);
+    assert_eq!(successes().await, [true; 5]);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stale_token_is_refused_without_a_flush() {
-    let far = Far::queued(256);
+async fn an_answer_that_no_earlier_try_can_have_caused_needs_no_flush() {
+    let mut far = Far::queued(256);
+    far.options.can_list = true;
     let client = far.backend().await;
-    let fenced = client.facets().fenced.expect("offered");
-    fenced.advance(&name(), Token::new(2).expect("legal")).await.expect("an answer");
+    let (fenced, admin) = (client.facets().fenced.expect("offered"), client.facets().admin.expect("offered"));
+    let former = granted(client.acquire(&far.request()).await).expect("free");
+    let release = ReleaseRequest::new(former.claim(), former.anchor);
+    client.release(&release).await.expect("released");
+    let held = granted(client.acquire(&far.request()).await).expect("free");
+    fenced.put(&name(), "key", b"first", held.token).await.expect("an answer");
+    let force = async |name: LeaseName| {
+        admin.force_release(&ForceRelease::new(name, former.token, "ops", "stuck", former.anchor)).await
+    };
+    let values = fenced.conditional().expect("offered");
+
     far.stall_the_flush();
-    assert!(matches!(fenced.advance(&name(), Token::FIRST).await, Ok(Fenced::Stale(_))));
+    let answered = [
+        matches!(fenced.advance(&name(), former.token).await, Ok(Fenced::Stale(_))),
+        matches!(values.put_if(&name(), "key", None, b"second", held.token).await, Ok(None)),
+        matches!(client.release(&release).await, Ok(Released::NotHeld { .. })),
+        matches!(force(name()).await, Ok(Released::NotHeld { .. })),
+        matches!(force(LeaseName::new("unused").expect("legal")).await, Ok(Released::AlreadyReleased)),
+    ];
+    assert_eq!(answered, [true; 5]);
 }
