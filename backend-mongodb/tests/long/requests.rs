@@ -117,10 +117,10 @@ async fn a_write_to_a_locked_server_has_an_unknown_effect_and_keeps_its_connecti
 #[tokio::test]
 async fn a_standalone_server_grants_nothing_before_its_journal_is_flushed() {
     let flush = Duration::from_millis(100);
-    let (disk, server) =
-        (SlowDisk::build(flush).expect("a C compiler"), MongoServer::start(&[]).expect("a server"));
+    let server = MongoServer::start(&[]).expect("a server");
     server.stop();
-    server.restart_on(Some(&disk)).expect("restarted");
+    SlowDisk::for_servers(flush).expect("a C compiler");
+    server.restart().expect("restarted");
     let backend = connect(&config(server.addr(), "journal")).await.expect("connected");
     let names = ["a", "b", "c", "d", "e"];
     for name in names {
@@ -128,7 +128,8 @@ async fn a_standalone_server_grants_nothing_before_its_journal_is_flushed() {
         grant(&backend, name).await;
         assert!(began.elapsed() >= flush, "{name} was granted after {:?}", began.elapsed());
     }
-    leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, flush).await;
+    let rival = connect(&config(server.addr(), "journal")).await.expect("connected");
+    leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, &rival, flush).await;
 
     server.stop();
     server.restart().expect("restarted");

@@ -58,15 +58,14 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, BackendError>, kind: Err
 #[tokio::test]
 async fn nothing_is_confirmed_by_a_write_that_is_visible_before_its_flush() {
     let flush = Duration::from_millis(100);
-    let disk = SlowDisk::build(flush).expect("a C compiler");
+    SlowDisk::for_servers(flush).expect("a C compiler");
     for (binlog, reads_write) in [("--skip-log-bin", true), ("--log-bin=log", false)] {
         // In `/dev/shm`, MariaDB maps its log and never flushes it.
         let options = [binlog, "--server-id=1", "--sync-binlog=1"].map(String::from);
-        let mut server = MysqlServer::start_in(Scratch::new(), &options).expect("a server");
-        server.crash();
-        server.start_again_on(Some(&disk)).expect("restarted");
+        let server = MysqlServer::start_in(Scratch::new(), &options).expect("a server");
         let backend = connect(&config(&server, "flush")).await.expect("connected");
-        leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, flush).await;
+        let rival = connect(&config(&server, "flush")).await.expect("connected");
+        leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, &rival, flush).await;
         let padded = server.sql("SELECT name FROM flush_records WHERE RIGHT(body, 1) = ' '");
         assert_eq!(!padded.is_empty(), reads_write, "{binlog}");
     }

@@ -7,6 +7,7 @@ use leasehold_core::{
     Watchdog,
 };
 use leasehold_postgres::{Mode, PostgresBackend};
+use leasehold_testkit::SlowDisk;
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Action, Direction, Framing, Proxy, When};
 
@@ -136,4 +137,12 @@ async fn the_check_of_an_idle_connection_takes_no_time_from_a_renewal() {
     let answer = renew().await;
     assert!(matches!(answer, Ok(RenewAnswer::Renewed { .. })), "{answer:?}");
     assert!(now().since(began) > timeout, "the connection was not checked");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nothing_is_confirmed_before_its_flush() {
+    let flush = Duration::from_millis(100);
+    SlowDisk::for_servers(flush).expect("a C compiler");
+    let fixture = Fixture::patient(Mode::Rows).await;
+    repeat_waits_for_the_flush(&fixture.backend, &fixture.rival().await, flush).await;
 }

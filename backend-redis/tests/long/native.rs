@@ -7,6 +7,7 @@ use leasehold_core::{
     Released, RenewAnswer, Renewal, Settings, Token, TryAcquire, Watchdog,
 };
 use leasehold_redis::RedisBackend;
+use leasehold_testkit::SlowDisk;
 use leasehold_testkit::proxy::{Action, Peer, When};
 use leasehold_testkit::redis::{Keep, Persistence, RedisOptions};
 
@@ -553,4 +554,12 @@ async fn who_asks_unaided_learns_that_the_server_forgot() {
     let mut unaided = request("m", TTL);
     unaided.unaided = true;
     assert_eq!(ask(&unaided).await, 0);
+}
+
+#[tokio::test]
+async fn nothing_is_confirmed_before_its_flush() {
+    let flush = Duration::from_millis(100);
+    SlowDisk::for_servers(flush).expect("a C compiler");
+    let fixture = Fixture::with(RedisOptions::new().persistence(Persistence::AppendAlways), |_| {}).await;
+    repeat_waits_for_the_flush(&fixture.backend, &fixture.rival().await, flush).await;
 }

@@ -1,8 +1,9 @@
-//! Servers that are silent, have no quorum, or change their session limits.
+//! Servers that are silent or slow, have no quorum, or change their session limits.
 
 use std::time::Duration;
 
 use leasehold_core::{Grant, LeaseState, LostCause, RenewAnswer, Watchdog};
+use leasehold_testkit::SlowDisk;
 use leasehold_testkit::proxy::{Action, Ending, When};
 use leasehold_testkit::zk::ZkOptions;
 use leasehold_zk::ZkBackend;
@@ -106,4 +107,12 @@ async fn is_lost_to_the_limit(backend: &ZkBackend, held: &Grant) {
         matches!(&cause, LostCause::StoreForgot { detail } if detail.contains("maxSessionTimeout")),
         "{cause:?}"
     );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn nothing_is_confirmed_before_its_flush() {
+    let flush = Duration::from_millis(100);
+    SlowDisk::for_servers(flush).expect("a C compiler");
+    let fixture = Fixture::new().await;
+    repeat_waits_for_the_flush(&fixture.backend, &fixture.rival().await.backend, flush).await;
 }

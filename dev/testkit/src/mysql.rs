@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::launch::{check_port, poll_ready, spawn_logged};
 use crate::redis::StartError;
-use crate::{Port, Proc, Scratch, SlowDisk};
+use crate::{Port, Proc, Scratch};
 
 /// The environment variable with the directory of MySQL's programs. Without it, tests use Debian's MariaDB.
 pub const MYSQL: &str = "LEASEHOLD_TEST_MYSQL";
@@ -76,7 +76,7 @@ impl MysqlServer {
         arguments.extend_from_slice(options);
         arguments.push(format!("--port={}", port.number()));
         arguments.push(format!("--socket={}", dir.join("socket").display()));
-        let proc = launch(&program, &arguments, &dir, &port, None)?;
+        let proc = launch(&program, &arguments, &dir, &port)?;
         Ok(MysqlServer { proc, dir, port, program, arguments })
     }
 
@@ -94,15 +94,7 @@ impl MysqlServer {
     /// # Errors
     /// [`StartError`].
     pub fn start_again(&mut self) -> Result<(), StartError> {
-        self.start_again_on(None)
-    }
-
-    /// As [`MysqlServer::start_again`], on `disk` if there is one.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn start_again_on(&mut self, disk: Option<&SlowDisk>) -> Result<(), StartError> {
-        self.proc = launch(&self.program, &self.arguments, &self.dir, &self.port, disk)?;
+        self.proc = launch(&self.program, &self.arguments, &self.dir, &self.port)?;
         Ok(())
     }
 
@@ -131,17 +123,8 @@ impl MysqlServer {
     }
 }
 
-fn launch(
-    program: &Path,
-    arguments: &[String],
-    dir: &Scratch,
-    port: &Port,
-    disk: Option<&SlowDisk>,
-) -> Result<Proc, StartError> {
+fn launch(program: &Path, arguments: &[String], dir: &Scratch, port: &Port) -> Result<Proc, StartError> {
     let mut proc = spawn_logged(program, &dir.join("log"), |command| {
-        if let Some(disk) = disk {
-            disk.apply(command);
-        }
         command.args(arguments);
     })
     .map_err(|source| StartError::Program { program: program.to_owned(), source })?;

@@ -48,6 +48,7 @@ impl Proc {
     /// When it cannot be started; `setpriv` (util-linux) is needed for it.
     pub fn spawn_tied(program: impl AsRef<OsStr>, configure: impl FnOnce(&mut Command)) -> io::Result<Self> {
         let mut command = tied::command(program);
+        crate::slow_disk::apply_to_server(&mut command);
         configure(&mut command);
         let mark = put_mark(&mut command);
         Self::hold(tied::spawn(command)?, mark)

@@ -20,7 +20,7 @@ pub use self::commands::ROOT;
 pub use self::set::MongoSet;
 use crate::launch::{Restartable, check_port, poll_ready, spawn_logged};
 use crate::redis::StartError;
-use crate::{Port, Proc, Scratch, SlowDisk};
+use crate::{Port, Proc, Scratch};
 
 /// The environment variable with the path of `mongod`. Without it, the first test installs one.
 pub const MONGODB: &str = "LEASEHOLD_TEST_MONGODB";
@@ -66,7 +66,7 @@ impl MongoServer {
         let program = crate::installed::path_of(MONGODB, "mongodb", VERSION).map_err(failed)?;
         let port = Port::pick().map_err(StartError::NoPort)?;
         let options: Vec<String> = options.iter().map(ToString::to_string).collect();
-        let proc = Restartable::new(serve(&program, &options, &dir, &port, None)?);
+        let proc = Restartable::new(serve(&program, &options, &dir, &port)?);
         Ok(MongoServer { proc, program, options, dir, port })
     }
 
@@ -95,15 +95,7 @@ impl MongoServer {
     /// # Errors
     /// [`StartError`].
     pub fn restart(&self) -> Result<(), StartError> {
-        self.restart_on(None)
-    }
-
-    /// As [`Self::restart`], on `disk` if there is one.
-    ///
-    /// # Errors
-    /// [`StartError`].
-    pub fn restart_on(&self, disk: Option<&SlowDisk>) -> Result<(), StartError> {
-        let proc = serve(&self.program, &self.options, &self.dir, &self.port, disk)?;
+        let proc = serve(&self.program, &self.options, &self.dir, &self.port)?;
         *self.proc.get() = proc;
         Ok(())
     }
@@ -113,17 +105,8 @@ fn failed(source: io::Error) -> StartError {
     StartError::Program { program: "mongod".into(), source }
 }
 
-fn serve(
-    program: &Path,
-    options: &[String],
-    dir: &Scratch,
-    port: &Port,
-    disk: Option<&SlowDisk>,
-) -> Result<Proc, StartError> {
+fn serve(program: &Path, options: &[String], dir: &Scratch, port: &Port) -> Result<Proc, StartError> {
     let mut proc = spawn_logged(program, &dir.join("log"), |command| {
-        if let Some(disk) = disk {
-            disk.apply(command);
-        }
         command
             .args(SETTINGS)
             .args(options)
