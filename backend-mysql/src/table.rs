@@ -29,8 +29,9 @@ pub(crate) struct Table {
     packet_bytes_max: usize,
     is_crowded: bool,
     may_be_unencrypted: bool,
-    /// With a binlog, a commit becomes visible only after its flush.
     pub(crate) has_binlog: bool,
+    /// The binlog is known to include the table, so a commit becomes visible only after its flush.
+    is_logged: bool,
 }
 
 /// More than a statement's packet needs besides its values.
@@ -85,6 +86,7 @@ impl Table {
             is_crowded,
             may_be_unencrypted,
             has_binlog: false,
+            is_logged: false,
         }
     }
 
@@ -131,6 +133,16 @@ impl Table {
             .await
             .map(|_| true)
             .map_err(of_statement)
+    }
+
+    /// A filter can exclude the database from the binlog, and only a privileged account can list the filters. But only a
+    /// logged write commits in two phases, and any session can count its own.
+    async fn is_logged(&mut self) -> Result<bool, StoreError> {
+        if self.has_binlog && !self.is_logged {
+            let shown = variables(&mut self.connection, "SHOW SESSION STATUS LIKE 'Handler_prepare'").await?;
+            self.is_logged = shown.values().any(|count| count.parse::<u64>().is_ok_and(|count| count > 0));
+        }
+        Ok(self.is_logged)
     }
 
     async fn rows<T: for<'r> FromRow<'r, MySqlRow>>(&mut self, sql: String) -> Result<Vec<T>, StoreError> {
@@ -208,10 +220,10 @@ impl RecordStore for Table {
         readings(self.rows(sql).await?, keys)
     }
 
-    /// Without a binlog, InnoDB shows a commit before it has flushed it. Only a commit that changes a row waits for the log, so
+    /// InnoDB shows a commit that bypasses the binlog before its flush. Only a commit that changes a row waits for the log, so
     /// this adds or removes a space after the record's JSON. The version stays, and no other client's write conflicts.
     async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
-        if self.has_binlog {
+        if self.is_logged().await? {
             return self.read(key).await;
         }
         let keys = [key.to_owned()];

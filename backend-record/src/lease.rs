@@ -229,12 +229,17 @@ impl Call<'_> {
         Ok((is_written, raw))
     }
 
-    /// As [`Call::apply`]. A record without an owner may be the write of an earlier try, which must be durable.
-    async fn apply_release(&mut self, seen: &mut Seen, write: Write) -> Result<bool, BackendError> {
+    /// As [`Call::apply`]. A record with `token` and no owner may be the write of an earlier try, which must be durable.
+    async fn apply_release(
+        &mut self,
+        seen: &mut Seen,
+        token: Option<Token>,
+        write: Write,
+    ) -> Result<bool, BackendError> {
+        let Lease { token: last, owner, .. } = &seen.slot.data;
+        let is_repeat = owner.is_none() && last.is_some_and(|last| Some(last.0) == token);
         match write {
-            Write::Nothing if seen.slot.version.is_some() && seen.slot.data.owner.is_none() => {
-                Ok(self.vouch_for_read())
-            }
+            Write::Nothing if is_repeat => Ok(self.vouch_for_read()),
             write => self.apply(seen, write).await,
         }
     }
@@ -292,7 +297,7 @@ impl Call<'_> {
                 (Write::Nothing, Some(group)) if may_follow && seen.readers.group.is_some() => {
                     self.apply(&mut seen, Write::Put(group)).await?
                 }
-                (write, _) => self.apply_release(&mut seen, write).await?,
+                (write, _) => self.apply_release(&mut seen, request.claim.token, write).await?,
             };
             if is_done {
                 return Ok(released);
@@ -315,7 +320,7 @@ impl Call<'_> {
                 readers.extend(ended.iter().filter(|it| **it != owner.0).map(OwnerId::fingerprint));
                 lease.revoked = Some(Revoked { owner, by, reason, readers });
             }
-            if self.apply_release(&mut seen, write).await? {
+            if self.apply_release(&mut seen, Some(request.token), write).await? {
                 return Ok(released);
             }
         }

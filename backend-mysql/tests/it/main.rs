@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_backend_common::Secret;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, LeaseBackend, OwnerId, ReleaseRequest,
+    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Fenced, LeaseBackend, OwnerId, ReleaseRequest,
     RenewAnswer, Renewal, Token, Watchdog,
 };
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, rights_sql, schema_sql};
@@ -59,15 +59,23 @@ fn assert_refused<T: std::fmt::Debug>(result: Result<T, BackendError>, kind: Err
 async fn nothing_is_confirmed_by_a_write_that_is_visible_before_its_flush() {
     let flush = Duration::from_millis(100);
     SlowDisk::for_servers(flush).expect("a C compiler");
-    for (binlog, reads_write) in [("--skip-log-bin", true), ("--log-bin=log", false)] {
+    let binlogs = ["--skip-log-bin", "--log-bin=log --binlog-do-db=other", "--log-bin=log"];
+    for (binlog, repeats_write) in binlogs.into_iter().zip([true, true, false]) {
         // In `/dev/shm`, MariaDB maps its log and never flushes it.
-        let options = [binlog, "--server-id=1", "--sync-binlog=1"].map(String::from);
+        let options: Vec<_> =
+            binlog.split(' ').chain(["--server-id=1", "--sync-binlog=1"]).map(String::from).collect();
         let server = MysqlServer::start_in(Scratch::new(), &options).expect("a server");
         let backend = connect(&config(&server, "flush")).await.expect("connected");
         let rival = connect(&config(&server, "flush")).await.expect("connected");
         leasehold_conformance::fixtures::repeat_waits_for_the_flush(&backend, &rival, flush).await;
-        let padded = server.sql("SELECT name FROM flush_records WHERE RIGHT(body, 1) = ' '");
-        assert_eq!(!padded.is_empty(), reads_write, "{binlog}");
+
+        let (fenced, name) = (rival.facets().fenced.expect("offered"), "repeated".parse().expect("legal"));
+        for _ in 0..2 {
+            assert_eq!(fenced.advance(&name, Token::FIRST).await.expect("an answer"), Fenced::Accepted);
+        }
+        let padded =
+            server.sql("SELECT name FROM flush_records WHERE name LIKE '%repeated' AND RIGHT(body, 1) = ' '");
+        assert_eq!(!padded.is_empty(), repeats_write, "{binlog}");
     }
 }
 

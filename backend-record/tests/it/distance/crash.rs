@@ -103,6 +103,11 @@ async fn an_answer_that_no_earlier_try_can_have_caused_needs_no_flush() {
     client.release(&release).await.expect("released");
     let held = granted(client.acquire(&far.request()).await).expect("free");
     fenced.put(&name(), "key", b"first", held.token).await.expect("an answer");
+    let (free, mut request) = (LeaseName::new("free").expect("legal"), far.request());
+    request.name = free.clone();
+    let later = granted(client.acquire(&request).await).expect("free");
+    client.release(&ReleaseRequest::new(later.claim(), later.anchor)).await.expect("released");
+    assert_ne!(later.token, former.token);
     let force = async |name: LeaseName| {
         admin.force_release(&ForceRelease::new(name, former.token, "ops", "stuck", former.anchor)).await
     };
@@ -114,7 +119,8 @@ async fn an_answer_that_no_earlier_try_can_have_caused_needs_no_flush() {
         matches!(values.put_if(&name(), "key", None, b"second", held.token).await, Ok(None)),
         matches!(client.release(&release).await, Ok(Released::NotHeld { .. })),
         matches!(force(name()).await, Ok(Released::NotHeld { .. })),
+        matches!(force(free).await, Ok(Released::AlreadyReleased)),
         matches!(force(LeaseName::new("unused").expect("legal")).await, Ok(Released::AlreadyReleased)),
     ];
-    assert_eq!(answered, [true; 5]);
+    assert_eq!(answered, [true; 6]);
 }
