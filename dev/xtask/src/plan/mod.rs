@@ -165,7 +165,8 @@ const NETWORK_STORES: &str = "backend-kubernetes/conformance/k8s-queue backend-k
 /// TLS changes only how a client connects and listens.
 const TLS_AREAS: Words = &["config link wait"];
 /// These tests, like the modules that their row leaves out, need `LD_PRELOAD`, which a static program ignores.
-const PRELOADING: &str = "--skip periods::a_calendar_job_runs_on_each_local_day_and_is_told_which \
+const PRELOADING: &str = "--skip gc::gc_keeps_expired_keys_until_an_earlier_run_confirms_its_clock \
+    --skip periods::a_calendar_job_runs_on_each_local_day_and_is_told_which \
     --skip periods::a_key_is_forgotten_by_its_age \
     --skip periods::a_midnight_job_that_starts_early_warns_or_runs_with_an_offset \
     --skip periods::zones_with_one_name_and_other_rules_repeat_no_period";
