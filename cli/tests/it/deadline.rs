@@ -472,16 +472,29 @@ fn a_late_renewal_delays_the_start_and_does_not_fail_it() {
     });
 }
 
+/// Much quicker than `children_of`, which reads all of `/proc`.
+fn first_child(pid: i32) -> Option<Process> {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let lists: String = threads.flat_map(|it| std::fs::read_to_string(it.path().join("children"))).collect();
+    let child = leasehold_testkit::stat_of(lists.split_whitespace().next()?.parse().ok()?)?;
+    Process::open_same(&child).ok().filter(|_| child.ppid == pid)
+}
+
 /// Freezes the guardian before it is ready. `meanwhile` thaws it; the command must run all the same.
 fn starts_after_a_slow_guardian(flags: &[&str], meanwhile: impl Fn(&Bench, &mut dyn FnMut())) {
     for _ in 0..20 {
         let bench = Bench::new();
         let proc = bench.start(&[flags, &["--json", "j", "--", "sh", "-c", "echo up >up"]].concat());
-        let guardian = eventually(SOON, "a child, or the job's end", || {
-            let children = leasehold_testkit::children_of(proc.pid());
-            let guardian = children.first().and_then(|stat| Process::open_same(stat).ok());
-            guardian.map(Some).or_else(|| bench.exists("up").then_some(None))
-        });
+        let end = boot_now() + SOON;
+        // A release build has finished before the next poll of `eventually`.
+        let guardian = loop {
+            let guardian = first_child(proc.pid());
+            if guardian.is_some() || bench.exists("up") {
+                break guardian;
+            }
+            assert!(boot_now() < end, "neither a child nor the job's end");
+            std::thread::sleep(Duration::from_micros(50));
+        };
         // It may be over before anybody sees a child of it.
         let Some(guardian) = guardian.filter(Process::freeze) else {
             println!("seen too late: {:?}", finish_started(proc));
