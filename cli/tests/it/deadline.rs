@@ -472,8 +472,12 @@ fn a_late_renewal_delays_the_start_and_does_not_fail_it() {
     });
 }
 
-/// Much quicker than `children_of`, which reads all of `/proc`.
+/// Much quicker than `children_of`, which reads all of `/proc`. That one cannot use the kernel's lists, because they
+/// may omit a child while another exits.
 fn first_child(pid: i32) -> Option<Process> {
+    if !std::path::Path::new("/proc/thread-self/children").exists() {
+        return Process::open_same(leasehold_testkit::children_of(pid).first()?).ok();
+    }
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let lists: String = threads.flat_map(|it| std::fs::read_to_string(it.path().join("children"))).collect();
     let child = leasehold_testkit::stat_of(lists.split_whitespace().next()?.parse().ok()?)?;
