@@ -22,8 +22,8 @@ use tokio::runtime::RuntimeFlavor;
 use zookeeper_client::{Client, SessionState, StateWatcher};
 
 use crate::conn::link::Link;
+use crate::sys::diag::acknowledged;
 use crate::sys::sockets::{descriptors, inode_of};
-use crate::sys::traffic::acknowledged;
 
 /// The first read's length. It doubles in each round, to 64 KiB.
 const PROBE_BYTES: usize = 1024;

@@ -82,17 +82,17 @@ pub(crate) async fn is_near_limit(config: &ZkConfig, context: &BackendContext, w
     let (endpoints, mark) = (config.endpoints.clone(), (limit * 2).div_ceil(3));
     let counting = context.io().spawn_blocking(move || {
         let ports: HashSet<u16> = endpoints.iter().map(|endpoint| endpoint.port).collect();
-        let mut sockets = established(&ports);
+        let mut sockets = established(&Vec::from_iter(ports)).unwrap_or_default();
         if sockets.len() < mark {
             return false;
         }
         if whose == Whose::Others {
             let own = own_inodes();
-            sockets.retain(|(_, inode)| !own.contains(inode));
+            sockets.retain(|it| !own.contains(&it.inode));
         }
         let mut counts: HashMap<SocketAddr, usize> = HashMap::new();
-        for (server, _) in sockets {
-            *counts.entry(server).or_default() += 1;
+        for socket in sockets {
+            *counts.entry(socket.peer).or_default() += 1;
         }
         let resolved = endpoints.iter().filter_map(|at| (at.host.as_str(), at.port).to_socket_addrs().ok());
         resolved.flatten().any(|server| counts.get(&server).is_some_and(|count| *count >= mark))

@@ -1,6 +1,6 @@
 //! The kernel's socket tables, which only Linux shows.
 
+#[cfg(target_os = "linux")]
+pub(crate) mod diag;
 pub(crate) mod peer;
 pub(crate) mod sockets;
-#[cfg(target_os = "linux")]
-pub(crate) mod traffic;

@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use super::sockets::{descriptors, established, inode_of};
+
 /// Elsewhere [`whose`] takes every connection for another process's.
 pub(crate) const IS_SUPPORTED: bool = cfg!(target_os = "linux");
 /// How often the kernel's tables are read for one connection.
@@ -17,7 +19,7 @@ pub(crate) enum Whose {
     Gone,
 }
 
-/// Whose socket it is that connected from `from` to `to`.
+/// Whose socket it is that connected from `from` to `to`. The accepted end must still be open.
 pub(crate) fn whose(from: SocketAddr, to: SocketAddr) -> Whose {
     let mut last = Whose::Gone;
     // The kernel's table is read in pieces, and may miss a socket while others come and go.
@@ -31,32 +33,12 @@ pub(crate) fn whose(from: SocketAddr, to: SocketAddr) -> Whose {
 }
 
 fn whose_now(from: SocketAddr, to: SocketAddr) -> Whose {
-    let Ok(table) = std::fs::read_to_string("/proc/self/net/tcp") else { return Whose::Anothers };
+    let Some(connections) = established(&[to.port()]) else { return Whose::Anothers };
     // A socket that was closed has no inode any more.
-    let Some(inode) = table.lines().find_map(|line| inode(line, from, to)).filter(|inode| *inode != "0")
-    else {
+    let Some(found) = connections.iter().find(|it| (it.local, it.peer) == (from, to) && it.inode != 0) else {
         return Whose::Gone;
     };
-    let link = format!("socket:[{inode}]");
-    let Ok(open) = std::fs::read_dir("/proc/self/fd") else { return Whose::Anothers };
-    let is_it = |fd: std::fs::DirEntry| {
-        std::fs::read_link(fd.path()).is_ok_and(|target| target.as_os_str() == link.as_str())
-    };
-    if open.flatten().any(is_it) { Whose::Ours } else { Whose::Anothers }
-}
-
-/// Reads one line of `/proc/net/tcp`: `sl local_address rem_address st … uid timeout inode …`.
-fn inode(line: &str, from: SocketAddr, to: SocketAddr) -> Option<&str> {
-    let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-    (*fields.get(1)? == shown(from)? && *fields.get(2)? == shown(to)?)
-        .then(|| fields.get(9).copied())
-        .flatten()
-}
-
-/// An address as the table shows it.
-fn shown(addr: SocketAddr) -> Option<String> {
-    let SocketAddr::V4(addr) = addr else { return None };
-    Some(format!("{:08X}:{:04X}", u32::from_ne_bytes(addr.ip().octets()), addr.port()))
+    if descriptors().any(|fd| inode_of(fd) == Some(found.inode)) { Whose::Ours } else { Whose::Anothers }
 }
 
 #[cfg(all(test, target_os = "linux"))]
@@ -71,7 +53,7 @@ mod tests {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
         let addr = listener.local_addr().expect("bound");
         let ours = std::net::TcpStream::connect(addr).expect("it listens");
-        let (_, from) = listener.accept().expect("connected");
+        let (_accepted, from) = listener.accept().expect("connected");
         assert_eq!(from, ours.local_addr().expect("connected"));
         assert_eq!(whose(from, addr), Whose::Ours);
         drop(ours);
@@ -80,9 +62,36 @@ mod tests {
         let script = format!("exec 3<>/dev/tcp/127.0.0.1/{}; read -r", addr.port());
         let mut other =
             Command::new("bash").args(["-c", &script]).stdin(Stdio::piped()).spawn().expect("bash");
-        let (_, from) = listener.accept().expect("connected");
+        let (_accepted, from) = listener.accept().expect("connected");
         assert_eq!(whose(from, addr), Whose::Anothers, "a stranger is taken for us");
         drop(other.stdin.take());
         other.wait().expect("it ends");
+    }
+
+    /// The text of a busy host's sockets takes the kernel longer to write than a short session waits for its connection.
+    #[test]
+    fn the_other_sockets_of_the_host_are_not_read() {
+        let listen = || std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+        let connect = |listener: &std::net::TcpListener| {
+            let client = std::net::TcpStream::connect(listener.local_addr().expect("bound"));
+            (client.expect("it listens"), listener.accept().expect("connected"))
+        };
+        let bytes_read = || {
+            let io = std::fs::read_to_string("/proc/thread-self/io").expect("Linux");
+            let count = io.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse::<u64>().ok());
+            count.expect("a count")
+        };
+        let (relay, other) = (listen(), listen());
+        // Each leaves a line of 150 bytes, in TIME_WAIT.
+        (0..100).for_each(|_| drop(connect(&other)));
+        let (ours, (_accepted, from)) = connect(&relay);
+        let to = relay.local_addr().expect("bound");
+
+        let before = bytes_read();
+        assert_eq!(whose(from, to), Whose::Ours);
+        drop(ours);
+        assert_eq!(whose(from, to), Whose::Gone);
+        let read = bytes_read() - before;
+        assert!(read < 1_000, "{read} bytes were read");
     }
 }

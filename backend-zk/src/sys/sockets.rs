@@ -3,19 +3,42 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 
-/// Peer and inode of the established TCP connections to these ports. Empty without `/proc`.
-pub(crate) fn established(ports: &HashSet<u16>) -> Vec<(SocketAddr, u64)> {
-    let tables = ["/proc/self/net/tcp", "/proc/self/net/tcp6"].map(std::fs::read_to_string);
-    let lines = tables.iter().flatten().flat_map(|table| table.lines());
-    lines.filter_map(socket).filter(|(peer, _)| ports.contains(&peer.port())).collect()
+/// One end of an established TCP connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Connection {
+    pub(crate) local: SocketAddr,
+    pub(crate) peer: SocketAddr,
+    pub(crate) inode: u64,
 }
 
-/// Parses `sl local_address rem_address st … inode …`. Addresses are 32-bit words in native byte order.
-fn socket(line: &str) -> Option<(SocketAddr, u64)> {
+/// The established TCP connections to these distinct ports. None if the kernel shows no list.
+pub(crate) fn established(ports: &[u16]) -> Option<Vec<Connection>> {
+    #[cfg(target_os = "linux")]
+    if let Some(found) = super::diag::connections(ports) {
+        return Some(found.into_iter().map(|(connection, _)| connection).collect());
+    }
+    from_tables(ports)
+}
+
+/// For a process without netlink. It is slow on a busy host, because the kernel prints every socket.
+fn from_tables(ports: &[u16]) -> Option<Vec<Connection>> {
+    let v4 = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
+    let v6 = std::fs::read_to_string("/proc/self/net/tcp6").unwrap_or_default();
+    let connections = v4.lines().chain(v6.lines()).filter_map(connection);
+    Some(connections.filter(|it| ports.contains(&it.peer.port())).collect())
+}
+
+/// Parses `sl local_address rem_address st … inode …`.
+fn connection(line: &str) -> Option<Connection> {
     let mut fields = line.split_ascii_whitespace();
-    let (address, port) = fields.nth(2)?.split_once(':')?;
+    let (local, peer) = (fields.nth(1)?, fields.next()?);
     fields.next().filter(|state| *state == "01")?;
-    let inode = fields.nth(5)?.parse().ok()?;
+    Some(Connection { local: address(local)?, peer: address(peer)?, inode: fields.nth(5)?.parse().ok()? })
+}
+
+/// Addresses are 32-bit words in native byte order.
+fn address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
     let mut bytes = Vec::with_capacity(16);
     for at in (0..address.len()).step_by(8) {
         bytes.extend(u32::from_str_radix(address.get(at..at + 8)?, 16).ok()?.to_ne_bytes());
@@ -24,7 +47,7 @@ fn socket(line: &str) -> Option<(SocketAddr, u64)> {
         Ok(v4) => IpAddr::from(v4),
         Err(_) => IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?).to_canonical(),
     };
-    Some((SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?), inode))
+    Some(SocketAddr::new(ip, u16::from_str_radix(port, 16).ok()?))
 }
 
 /// The open descriptors of this process.
@@ -46,27 +69,37 @@ pub(crate) fn own_inodes() -> HashSet<u64> {
 #[cfg(all(test, target_os = "linux"))]
 mod tests {
     use std::net::{TcpListener, TcpStream};
+    use std::os::fd::AsRawFd;
 
     use super::*;
 
+    /// Java clients connect to IPv4 addresses through IPv6 sockets.
     #[test]
-    fn connections_to_a_server_are_found_in_the_socket_table() {
+    fn connections_to_a_server_are_found_with_and_without_netlink() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let addr = listener.local_addr().expect("bound");
-        let _open = [(); 3].map(|()| TcpStream::connect(addr).expect("connected"));
-        let found: HashSet<_> = established(&HashSet::from([addr.port()])).into_iter().collect();
-        assert_eq!(found.len(), 3, "{found:?}");
-        let own = own_inodes();
-        assert!(found.iter().all(|(peer, inode)| *peer == addr && own.contains(inode)), "{found:?}");
+        let peer = listener.local_addr().expect("bound");
+        let mut open = Vec::from([(); 3].map(|()| TcpStream::connect(peer).expect("connected")));
+        // A host may lack IPv6.
+        open.extend(TcpStream::connect(("::ffff:127.0.0.1", peer.port())));
+        let expected = open.iter().map(|socket| Connection {
+            local: SocketAddr::new(peer.ip(), socket.local_addr().expect("connected").port()),
+            peer,
+            inode: inode_of(socket.as_raw_fd()).expect("a socket"),
+        });
+        let expected: HashSet<_> = expected.collect();
+        for list in [established, from_tables] {
+            assert_eq!(HashSet::from_iter(list(&[peer.port()]).expect("a list")), expected);
+        }
+        assert!(expected.iter().all(|it| own_inodes().contains(&it.inode)));
     }
 
-    /// Java clients connect through IPv6 sockets.
     #[test]
     #[cfg(target_endian = "little")]
     fn a_mapped_address_counts_as_ipv4() {
-        let line =
-            |state| format!("0: 00:01 0000000000000000FFFF00000100007F:0885 {state} 0:0 0:0 0 0 0 77 1");
-        assert_eq!(socket(&line("01")), Some((SocketAddr::from(([127, 0, 0, 1], 2181)), 77)));
-        assert_eq!(socket(&line("06")), None);
+        const IP: &str = "0000000000000000FFFF00000100007F";
+        let line = |state| format!("0: {IP}:0001 {IP}:0885 {state} 0:0 0:0 0 0 0 77 1");
+        let [local, peer] = [1, 2181].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        assert_eq!(connection(&line("01")), Some(Connection { local, peer, inode: 77 }));
+        assert_eq!(connection(&line("06")), None);
     }
 }

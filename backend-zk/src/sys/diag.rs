@@ -1,10 +1,13 @@
-//! How much each TCP connection has sent, from the kernel's socket diagnostics (`sock_diag(7)`, as `ss -ti` uses them).
+//! TCP connections and how much each has sent, from the kernel's socket diagnostics (`sock_diag(7)`, as `ss -ti` uses them).
 
 use std::collections::HashMap;
+use std::net::{IpAddr, SocketAddr};
 
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
+
+use super::sockets::Connection;
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLMSG_DONE: u16 = 3;
@@ -17,18 +20,26 @@ const INET_DIAG_INFO: u16 = 2;
 const REQUEST_BYTES: u32 = 72;
 /// The kernel's largest datagram of a dump.
 const REPLY_BYTES: usize = 32 * 1024;
-/// Offsets in a reply: `idiag_inode`, and the end of `inet_diag_msg`.
+/// Offsets in a reply: `idiag_family`, the port and address of each end, `idiag_inode`, and the end of `inet_diag_msg`.
+const FAMILY_AT: usize = 16;
+const LOCAL_AT: (usize, usize) = (20, 24);
+const PEER_AT: (usize, usize) = (22, 40);
 const INODE_AT: usize = 84;
 const ATTRIBUTES_AT: usize = 88;
 /// The offset of `tcpi_bytes_acked` in its attribute.
 const ACKED_AT: usize = 4 + 120;
 
-/// The acknowledged bytes of all established connections to these ports, by inode. None if the list is unavailable or incomplete.
+/// The acknowledged bytes of [`connections`], by inode.
 pub(crate) fn acknowledged(ports: &[u16]) -> Option<HashMap<u64, u64>> {
+    Some(connections(ports)?.into_iter().map(|(connection, bytes)| (connection.inode, bytes)).collect())
+}
+
+/// All established connections to these ports, with their acknowledged bytes. None if the list is unavailable or incomplete.
+pub(super) fn connections(ports: &[u16]) -> Option<Vec<(Connection, u64)>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel =
         socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG)).ok()?;
-    let (mut found, mut reply) = (HashMap::new(), vec![0; REPLY_BYTES]);
+    let (mut found, mut reply) = (Vec::new(), vec![0; REPLY_BYTES]);
     for port in ports {
         for family in [AddressFamily::INET, AddressFamily::INET6] {
             send(&kernel, &request(family, *port), SendFlags::empty()).ok()?;
@@ -62,7 +73,7 @@ fn request(family: AddressFamily, port: u16) -> Vec<u8> {
 }
 
 /// Adds the connections of one datagram to `found`, and returns whether it was the last.
-fn parse(mut rest: &[u8], found: &mut HashMap<u64, u64>) -> Option<bool> {
+fn parse(mut rest: &[u8], found: &mut Vec<(Connection, u64)>) -> Option<bool> {
     while !rest.is_empty() {
         let message = rest.get(..u32::from_ne_bytes(field(rest, 0)?) as usize)?;
         match u16::from_ne_bytes(field(message, 4)?) {
@@ -78,13 +89,21 @@ fn parse(mut rest: &[u8], found: &mut HashMap<u64, u64>) -> Option<bool> {
             }
             attributes = attributes.get(attribute.len().next_multiple_of(4)..)?;
         };
-        found.insert(
-            u32::from_ne_bytes(field(message, INODE_AT)?).into(),
-            u64::from_ne_bytes(field(info, ACKED_AT)?),
-        );
+        let (local, peer) = (address(message, LOCAL_AT)?, address(message, PEER_AT)?);
+        let inode = u32::from_ne_bytes(field(message, INODE_AT)?).into();
+        found.push((Connection { local, peer, inode }, u64::from_ne_bytes(field(info, ACKED_AT)?)));
         rest = rest.get(message.len().next_multiple_of(4)..)?;
     }
     Some(false)
+}
+
+fn address(message: &[u8], (port_at, ip_at): (usize, usize)) -> Option<SocketAddr> {
+    let ip = if u16::from(*message.get(FAMILY_AT)?) == AddressFamily::INET.as_raw() {
+        IpAddr::from(field::<4>(message, ip_at)?)
+    } else {
+        IpAddr::from(field::<16>(message, ip_at)?).to_canonical()
+    };
+    Some(SocketAddr::new(ip, u16::from_be_bytes(field(message, port_at)?)))
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
