@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 
 use crate::ZkConfig;
 use crate::error::ERRORS;
-use crate::sys::sockets::{established, own_inodes};
+use crate::sys::sockets::{Families, established, own_inodes};
 
 /// A reply to `srvr` is a few hundred bytes.
 const REPLY_MAX: u64 = 4096;
@@ -82,7 +82,7 @@ pub(crate) async fn is_near_limit(config: &ZkConfig, context: &BackendContext, w
     let (endpoints, mark) = (config.endpoints.clone(), (limit * 2).div_ceil(3));
     let counting = context.io().spawn_blocking(move || {
         let ports: HashSet<u16> = endpoints.iter().map(|endpoint| endpoint.port).collect();
-        let mut sockets = established(&Vec::from_iter(ports)).unwrap_or_default();
+        let mut sockets = established(&Vec::from_iter(ports), Families::Both).unwrap_or_default();
         if sockets.len() < mark {
             return false;
         }

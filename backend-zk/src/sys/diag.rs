@@ -7,7 +7,7 @@ use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
 
-use super::sockets::Connection;
+use super::sockets::{Connection, Families};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLMSG_DONE: u16 = 3;
@@ -31,17 +31,19 @@ const ACKED_AT: usize = 4 + 120;
 
 /// The acknowledged bytes of [`connections`], by inode.
 pub(crate) fn acknowledged(ports: &[u16]) -> Option<HashMap<u64, u64>> {
-    Some(connections(ports)?.into_iter().map(|(connection, bytes)| (connection.inode, bytes)).collect())
+    let found = connections(ports, Families::Both)?;
+    Some(found.into_iter().map(|(connection, bytes)| (connection.inode, bytes)).collect())
 }
 
 /// All established connections to these ports, with their acknowledged bytes. None if the list is unavailable or incomplete.
-pub(super) fn connections(ports: &[u16]) -> Option<Vec<(Connection, u64)>> {
+pub(super) fn connections(ports: &[u16], families: Families) -> Option<Vec<(Connection, u64)>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let kernel =
         socket_with(AddressFamily::NETLINK, SocketType::DGRAM, flags, Some(netlink::SOCK_DIAG)).ok()?;
     let (mut found, mut reply) = (Vec::new(), vec![0; REPLY_BYTES]);
+    let v6 = (families == Families::Both).then_some(AddressFamily::INET6);
     for port in ports {
-        for family in [AddressFamily::INET, AddressFamily::INET6] {
+        for family in [AddressFamily::INET].into_iter().chain(v6) {
             send(&kernel, &request(family, *port), SendFlags::empty()).ok()?;
             loop {
                 let (_, length) = recv(&kernel, &mut reply[..], RecvFlags::TRUNC).ok()?;

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use super::sockets::{descriptors, established, inode_of};
+use super::sockets::{Families, descriptors, established, inode_of};
 
 /// Elsewhere [`whose`] takes every connection for another process's.
 pub(crate) const IS_SUPPORTED: bool = cfg!(target_os = "linux");
@@ -33,7 +33,7 @@ pub(crate) fn whose(from: SocketAddr, to: SocketAddr) -> Whose {
 }
 
 fn whose_now(from: SocketAddr, to: SocketAddr) -> Whose {
-    let Some(connections) = established(&[to.port()]) else { return Whose::Anothers };
+    let Some(connections) = established(&[to.port()], Families::V4) else { return Whose::Anothers };
     // A socket that was closed has no inode any more.
     let Some(found) = connections.iter().find(|it| (it.local, it.peer) == (from, to) && it.inode != 0) else {
         return Whose::Gone;

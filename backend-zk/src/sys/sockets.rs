@@ -11,19 +11,29 @@ pub(crate) struct Connection {
     pub(crate) inode: u64,
 }
 
+/// Which sockets to list. Each address family costs a pass over the host's sockets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Families {
+    V4,
+    Both,
+}
+
 /// The established TCP connections to these distinct ports. None if the kernel shows no list.
-pub(crate) fn established(ports: &[u16]) -> Option<Vec<Connection>> {
+pub(crate) fn established(ports: &[u16], families: Families) -> Option<Vec<Connection>> {
     #[cfg(target_os = "linux")]
-    if let Some(found) = super::diag::connections(ports) {
+    if let Some(found) = super::diag::connections(ports, families) {
         return Some(found.into_iter().map(|(connection, _)| connection).collect());
     }
-    from_tables(ports)
+    from_tables(ports, families)
 }
 
 /// For a process without netlink. It is slow on a busy host, because the kernel prints every socket.
-fn from_tables(ports: &[u16]) -> Option<Vec<Connection>> {
+fn from_tables(ports: &[u16], families: Families) -> Option<Vec<Connection>> {
     let v4 = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
-    let v6 = std::fs::read_to_string("/proc/self/net/tcp6").unwrap_or_default();
+    let v6 = match families {
+        Families::V4 => String::new(),
+        Families::Both => std::fs::read_to_string("/proc/self/net/tcp6").unwrap_or_default(),
+    };
     let connections = v4.lines().chain(v6.lines()).filter_map(connection);
     Some(connections.filter(|it| ports.contains(&it.peer.port())).collect())
 }
@@ -86,9 +96,12 @@ mod tests {
             peer,
             inode: inode_of(socket.as_raw_fd()).expect("a socket"),
         });
-        let expected: HashSet<_> = expected.collect();
+        let expected: Vec<_> = expected.collect();
         for list in [established, from_tables] {
-            assert_eq!(HashSet::from_iter(list(&[peer.port()]).expect("a list")), expected);
+            for (families, expected) in [(Families::V4, &expected[..3]), (Families::Both, &expected)] {
+                let found = list(&[peer.port()], families).expect("a list");
+                assert_eq!(HashSet::<_>::from_iter(&found), HashSet::from_iter(expected));
+            }
         }
         assert!(expected.iter().all(|it| own_inodes().contains(&it.inode)));
     }
