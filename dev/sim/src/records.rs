@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use leasehold_record::{
     Body, Options, Reading, RecordBackend, RecordStore, StoreError, Written, async_trait,
 };
 
-use crate::clock::MachineClock;
+use crate::clock::{MachineClock, TrueTime};
 use crate::cluster::Cluster;
 use crate::counts::Counts;
 use crate::net::Net;
@@ -62,10 +63,20 @@ const UNDECLARED_SKEW_US: u64 = 20_000_000;
 type Contents = BTreeMap<String, Vec<(u64, Body)>>;
 type Log = Arc<dyn Fn(fmt::Arguments<'_>) + Send + Sync>;
 
+/// A client's request that the others pause their acquires.
+#[derive(Clone, Debug, Hash)]
+pub(crate) struct Pause {
+    /// When a read can find it in force. A coarse or skewed clock hides its age.
+    pub(crate) visible: Range<u64>,
+    pub(crate) length: u64,
+}
+
 /// Clones share the records.
 #[derive(Clone)]
 pub(crate) struct Records {
     contents: Arc<Mutex<Contents>>,
+    pauses: Arc<Mutex<Vec<Pause>>>,
+    time: TrueTime,
     clock: Arc<MachineClock>,
     /// A process whose server has a slow clock, and by how many microseconds.
     slow: Arc<OnceLock<(usize, u64)>>,
@@ -95,6 +106,8 @@ impl Records {
         let (clock, net) = (Arc::clone(&cluster.store_clock), cluster.net.clone());
         Records {
             contents: Arc::default(),
+            pauses: Arc::default(),
+            time: cluster.time.clone(),
             clock,
             slow: Arc::default(),
             net,
@@ -147,6 +160,10 @@ impl Records {
         self.lock().remove(key).is_some()
     }
 
+    pub(crate) fn pauses(&self) -> Vec<Pause> {
+        self.pauses.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
     fn behind_us(&self, process: usize) -> u64 {
         self.slow.get().filter(|(slow, _)| *slow == process).map_or(0, |(_, behind_us)| *behind_us)
     }
@@ -186,12 +203,22 @@ impl Records {
         if key.starts_with(MAILBOX) {
             Counts::add("renewal posted");
         }
-        if key == "meta" && String::from_utf8_lossy(&body.bytes).contains("pauses") {
+        if let Some(length) = newest_pause(key, body) {
             Counts::add("pause requested");
+            let blur = (self.options.clock_resolution + self.options.clock_skew).as_nanos() as u64;
+            let pause = Pause { visible: self.time.get()..self.time.get() + length + blur, length };
+            self.pauses.lock().unwrap_or_else(PoisonError::into_inner).push(pause);
         }
         writes.push((self.clock.unix_micros(), body.clone()));
         Written::Done(body.id.clone())
     }
+}
+
+/// The length of the first pause in `meta`, in nanoseconds.
+fn newest_pause(key: &str, body: &Body) -> Option<u64> {
+    let json = (key == "meta").then(|| String::from_utf8_lossy(&body.bytes))?;
+    let micros = json.split_once("\"length_us\":")?.1.split([',', '}']).next()?;
+    Some(micros.parse::<u64>().expect("a number") * 1_000)
 }
 
 /// When the waiters of a queue record expire. The entry of a pause is none, and is never removed before its expiry.

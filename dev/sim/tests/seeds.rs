@@ -217,6 +217,11 @@ fn an_expired_holder_may_record_while_its_successor_reads() {
 }
 
 #[test]
+fn a_pause_delays_the_gate_of_a_writer_that_has_given_up() {
+    passes(Scenario::WaitingRecords, 179_947_486_212_308..179_947_486_212_309);
+}
+
+#[test]
 fn a_reader_whose_ttl_is_too_short_to_end_a_group_fails_at_its_end() {
     let counts = passes(Scenario::WaitingRecords, 179_915_196_609_801..179_915_196_609_802);
     assert_eq!(counts.of("emulated reader ran out of its TTL"), 1);

@@ -308,13 +308,22 @@ impl Liveness<'_> {
             + match request.end {
                 End::Cancelled | End::Dropped => self.bounds.cleanup,
                 // The attempts and queue entries that it no longer needed end in the background.
-                _ => self.bounds.round_trip * 4,
+                _ => self.bounds.round_trip * 4 + self.paused_after(request),
             }
+    }
+
+    /// For how long a pause can delay the last attempt of a wait, which then reads again.
+    fn paused_after(&self, request: &Request) -> u64 {
+        let pauses = self.history.pauses.iter().filter(|_| !request.is_try());
+        let last_read = request.ended.saturating_add(self.bounds.round_trip);
+        let met = pauses.filter(|it| it.visible.start <= last_read && request.began < it.visible.end);
+        let met = met.filter(|it| request.ended < it.visible.end + it.length + self.bounds.round_trip);
+        met.map(|it| it.length + self.bounds.round_trip).max().unwrap_or(0)
     }
 
     /// While `request` waits, its lock is in use or changes hands.
     fn progress(&self, request: &Request) -> Checked {
-        let History { requests, holds, calm_from, quiet_from } = self.history;
+        let History { requests, holds, calm_from, quiet_from, .. } = self.history;
         let (from, to) = (request.began.max(*calm_from), request.waited_until());
         if request.began < *calm_from && *calm_from < to {
             Counts::add("waited through the end of the faults");

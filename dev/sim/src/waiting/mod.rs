@@ -205,6 +205,7 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, records, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
     let mut history = run.recorder.lock().clone();
+    history.pauses = run.records.iter().flat_map(Records::pauses).collect();
     let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
     let mut checked = check::safety(&history, run.workload.modes).and(live);
     let mut hasher = DefaultHasher::new();
