@@ -205,6 +205,12 @@ fn a_released_client_leaves_its_limit_in_use_until_a_native_waiter_wakes() {
 }
 
 #[test]
+fn an_outdated_attempt_keeps_the_last_limit_in_use_for_a_moment() {
+    let counts = passes(Scenario::WaitingRecords, 179_947_765_716_724..179_947_765_716_725);
+    assert_eq!(counts.of("limit kept by an outdated attempt"), 1);
+}
+
+#[test]
 fn a_delayed_pause_does_not_outlast_its_reset_and_a_collection() {
     passes(Scenario::Waiting, 179_910_570_030_770..179_910_570_030_771);
 }

@@ -417,8 +417,26 @@ impl Liveness<'_> {
             Counts::add("limit kept by a waiter that was not woken");
             return Ok(());
         }
+        if !has_reason && self.is_limit_kept_by_straggler(request) {
+            Counts::add("limit kept by an outdated attempt");
+            return Ok(());
+        }
         ensure!(has_reason, request.ended, "limit: {request} saw a limit that nobody used");
         Ok(())
+    }
+
+    /// Whether a caller has just used another limit, and an attempt that read the limit before that may still take a permit. It
+    /// gives the permit back, but others count it under the stored limit. Only a record store's attempts are that long.
+    fn is_limit_kept_by_straggler(&self, request: &Request) -> bool {
+        let left = self.rivals(request).filter(|old| old.limit != request.limit && old.served != NEVER);
+        let mut left =
+            left.filter(|old| (old.ended..old.ended + self.bounds.cleanup).contains(&request.began));
+        !self.bounds.grants_permits
+            && left.any(|old| {
+                let straggles = |it: &Request| it.began < old.served && request.began < it.waited_until();
+                let restored = |it: &Request| (old.ended..request.began).contains(&it.served);
+                self.rivals(request).any(straggles) && !self.rivals(request).any(restored)
+            })
     }
 
     /// Whether a released client has just held a permit under another limit, and its release has not woken a native waiter.
