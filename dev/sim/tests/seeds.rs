@@ -224,7 +224,8 @@ fn an_expired_holder_may_record_while_its_successor_reads() {
 
 #[test]
 fn a_pause_delays_the_gate_of_a_writer_that_has_given_up() {
-    passes(Scenario::WaitingRecords, 179_947_486_212_308..179_947_486_212_309);
+    let counts = passes(Scenario::WaitingRecords, 179_947_486_212_308..179_947_486_212_309);
+    assert_eq!(counts.of("refused for an attempt that a pause had delayed"), 1);
 }
 
 #[test]

@@ -308,7 +308,7 @@ impl Liveness<'_> {
             + match request.end {
                 End::Cancelled | End::Dropped => self.bounds.cleanup,
                 // The attempts and queue entries that it no longer needed end in the background.
-                _ => self.bounds.round_trip * 4 + self.paused_after(request),
+                _ => self.bounds.round_trip * 4,
             }
     }
 
@@ -318,7 +318,8 @@ impl Liveness<'_> {
         let last_read = request.ended.saturating_add(self.bounds.round_trip);
         let met = pauses.filter(|it| it.visible.start <= last_read && request.began < it.visible.end);
         let met = met.filter(|it| request.ended < it.visible.end + it.length + self.bounds.round_trip);
-        met.map(|it| it.length + self.bounds.round_trip).max().unwrap_or(0)
+        // An acquire pauses for at most an eighth of its TTL.
+        met.map(|it| it.length.min(request.ttl / 8) + self.bounds.round_trip).max().unwrap_or(0)
     }
 
     /// While `request` waits, its lock is in use or changes hands.
@@ -467,8 +468,23 @@ impl Liveness<'_> {
     fn refusal(&self, request: &Request) -> Checked {
         let End::Held(_) = request.end else { return Ok(()) };
         Counts::add("checked: refused try");
-        let mut rivals = self.rivals(request).filter(|other| self.overlaps(other, request));
-        let has_reason = match request.kind {
+        if self.has_conflict(request, |other| self.overlaps(other, request)) {
+            return Ok(());
+        }
+        let lingers = |other: &Request| {
+            other.began <= request.waited_until()
+                && request.began <= self.gone_at(other) + self.paused_after(other)
+        };
+        let has_reason = self.has_conflict(request, lingers);
+        ensure!(has_reason, request.ended, "tries: {request} was refused without a holder or a waiter");
+        Counts::add("refused for an attempt that a pause had delayed");
+        Ok(())
+    }
+
+    /// Whether the rivals that are present leave no room for `request`.
+    fn has_conflict(&self, request: &Request, is_present: impl Fn(&Request) -> bool) -> bool {
+        let mut rivals = self.rivals(request).filter(|other| is_present(other));
+        match request.kind {
             Kind::Reader => {
                 rivals.any(|other| other.kind != Kind::Reader || self.takes_turns(request, other))
             }
@@ -480,9 +496,7 @@ impl Liveness<'_> {
                     > limits.into_iter().fold(request.limit, u32::min)
             }
             _ => rivals.next().is_some(),
-        };
-        ensure!(has_reason, request.ended, "tries: {request} was refused without a holder or a waiter");
-        Ok(())
+        }
     }
 
     /// Whether one of two readers is of a released client, and `other` looks like a writer to `reader`.
