@@ -13,7 +13,8 @@ use tokio::net::TcpStream;
 
 use crate::ZkConfig;
 use crate::error::ERRORS;
-use crate::sys::sockets::{Families, established, own_inodes};
+use crate::sys::connection::Families;
+use crate::sys::sockets::{established, own_inodes};
 
 /// A reply to `srvr` is a few hundred bytes.
 const REPLY_MAX: u64 = 4096;

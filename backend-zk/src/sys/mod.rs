@@ -1,5 +1,6 @@
 //! The kernel's socket tables, which only Linux shows.
 
+pub(crate) mod connection;
 #[cfg(target_os = "linux")]
 pub(crate) mod diag;
 pub(crate) mod peer;

@@ -2,7 +2,8 @@
 
 use std::net::SocketAddr;
 
-use super::sockets::{Families, descriptors, established, inode_of};
+use super::connection::Families;
+use super::sockets::{descriptors, established, inode_of};
 
 /// Elsewhere [`whose`] takes every connection for another process's.
 pub(crate) const IS_SUPPORTED: bool = cfg!(target_os = "linux");

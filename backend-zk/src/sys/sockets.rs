@@ -3,20 +3,7 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 
-/// One end of an established TCP connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Connection {
-    pub(crate) local: SocketAddr,
-    pub(crate) peer: SocketAddr,
-    pub(crate) inode: u64,
-}
-
-/// Which sockets to list. Each address family costs a pass over the host's sockets.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Families {
-    V4,
-    Both,
-}
+use super::connection::{Connection, Families};
 
 /// The established TCP connections to these distinct ports. None if the kernel shows no list.
 pub(crate) fn established(ports: &[u16], families: Families) -> Option<Vec<Connection>> {
