@@ -18,7 +18,8 @@ use crate::{Bench, Failed, Op};
 pub(crate) async fn lease_costs_few_store_calls(bench: Bench) -> Result<(), Failed> {
     const TTLS: u32 = 4;
     let a = bench.node().await?;
-    let lease = a.lease(&bench.name(), &a.settings()).await?;
+    // After a slow reply, the default interval shrinks to as little as a tenth of the TTL.
+    let lease = a.lease(&bench.name(), &a.settings().renew_every(a.ttl() / 3)).await?;
     bench.pass(a.ttl() * TTLS).await;
     lease.release().await?;
     bench.settle().await;
