@@ -118,6 +118,8 @@ pub(crate) const PLAN: &[Part] = &[
         // ZooKeeper's TLS handshakes need both cores, and so does a suite that fills its connection budget.
         tests(&["backend-zk/conformance/zk-tls"], Alone),
         ignored(&["cli/long/stock_servers"], Alone),
+        // Redis's suites each fill a core. Together they leave no idle time, and calls outlast TTLs of 100 ms.
+        tests(&["backend-redis/conformance"], Alone),
         // A cluster is three servers or more.
         tests(&["*/conformance */setup_conformance"], AtOnce(2)),
         ignored(&["*/long/setup_*"], AtOnce(2)),
