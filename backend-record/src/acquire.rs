@@ -190,7 +190,11 @@ impl Call<'_> {
     /// A refusal promises that nothing was granted, and others may have seen a grant that this call wrote before.
     pub(crate) fn refusal(&self, held: Attempt, was_written: bool) -> Result<Attempt, BackendError> {
         let message = "the grant ended before it could be confirmed, and the name is now taken. Retry";
-        if was_written { Err(self.error(ErrorKind::Unavailable, message)) } else { Ok(held) }
+        if was_written {
+            Err(self.error(ErrorKind::Unavailable, message).with_contention())
+        } else {
+            Ok(held)
+        }
     }
 
     pub(crate) fn no_token(&self, error: TokenError) -> BackendError {

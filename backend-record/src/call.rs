@@ -334,7 +334,7 @@ impl Call<'_> {
             _ if now >= self.give_up_at => ErrorKind::Timeout,
             _ => return Ok(()),
         };
-        Err(self.error(kind, "other clients keep changing the record"))
+        Err(self.error(kind, "other clients keep changing the record").with_contention())
     }
 
     /// Whether the last read may stand for a write, because no crash can undo what it returned. If not, the caller must read

@@ -7,8 +7,8 @@ use crate::case::cases;
 use crate::cases::{
     admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, detached,
     expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate, model, movable,
-    mutex, name, observe, order, permits, prefix, reader_list, readers, release, renew, revoke, semaphore,
-    shared, skew, store_rules, versions, wait, waiters,
+    mutex, name, observe, order, passing, permits, prefix, reader_list, readers, release, renew, revoke,
+    semaphore, shared, skew, store_rules, versions, wait, waiters,
 };
 use crate::{Case, Fault, Need};
 
@@ -246,6 +246,8 @@ pub const CASES: &[Case] = cases! {
         => fault::silent_store_ends_every_acquire;
     "fault/outage_does_not_end_a_wait" needs [] proven_by [OutageEndsTheWait]
         => fault::outage_does_not_end_a_wait;
+    "fault/try_repeats_a_failed_request" needs [] proven_by [OutageEndsTheWait]
+        => passing::try_repeats_a_failed_request;
     "fault/loss_has_the_cause_that_the_store_gave" needs [Admin] proven_by [RenewIgnoresOwner]
         => fault::loss_has_the_cause_that_the_store_gave;
 
@@ -261,6 +263,8 @@ pub const CASES: &[Case] = cases! {
         => link::short_cuts_lose_nothing;
     "link/long_cut_ends_the_work_before_a_rival_begins" needs [Link] proven_by [StrangerAwaitsNoAnswer]
         => link::long_cut_ends_the_work_before_a_rival_begins;
+    "link/waiter_leaves_through_an_outage" needs [Link] proven_by []
+        => passing::waiter_leaves_through_an_outage;
     "link/full_server_loses_no_lease" needs [Link] proven_by [StrangerConnectsForEachCall]
         => link::full_server_loses_no_lease;
     "link/reconnects_back_off" needs [Link, Need::BACKOFF] proven_by [StrangerRetriesWithoutBackoff]

@@ -39,7 +39,7 @@ pub use crate::kit::context::BackendContext;
 pub use crate::kit::reader_list::ReaderList;
 pub use crate::kit::record::{NoRecord, Record, Write};
 #[doc(hidden)]
-pub use crate::kit::retry::Retry;
+pub use crate::kit::retry::{Retry, Setback};
 pub use crate::kit::semaphore::Semaphore;
 #[doc(hidden)]
 pub use crate::kit::store_timeouts::StoreTimeouts;

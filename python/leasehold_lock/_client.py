@@ -32,7 +32,7 @@ class Options(TypedDict, total=False):
     """The keywords of locks, elections and jobs. Durations are seconds or timedeltas; None is the default."""
 
     ttl: Duration | None  # How long the store keeps the lock after its holder dies; 30 s.
-    wait: Duration | None  # Raises `Held` after this time. Zero tries once; the default is no limit.
+    wait: Duration | None  # Raises `Held` after this time. Zero waits for nobody; the default is no limit.
     max_hold: Duration | None  # Ends the lease after this time, even if the work hangs.
     progress_every: Duration | None  # Ends the lease without a `report_progress` for this long.
     lock_delay: Duration | None  # Keeps the name for this long after a loss, a cancellation or Ctrl-C.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, Shared, select};
-use leasehold::{BackendContext, Backoff, CancellationToken, LeaseClient, Registry, StoreUrl, Watchdog};
+use leasehold::backend::{Retry, Setback};
+use leasehold::{BackendContext, CancellationToken, LeaseClient, Registry, StoreUrl, Watchdog};
 use pyo3::prelude::*;
 
 use crate::call::{Bell, Call, unwound};
@@ -17,8 +18,6 @@ use crate::options::{self, Job, Options};
 use crate::process::{Own, locked};
 use crate::signals::Signals;
 
-/// The pauses between attempts to connect, as those of `leasehold elect` during a failover.
-const RECONNECT: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(1));
 /// The release of a detached lease is often a new worker's first call, and waits as long as `leasehold release` does.
 const RELEASE_OUTAGE_MAX: Duration = Duration::from_secs(60);
 
@@ -72,16 +71,19 @@ impl Connection {
 
     /// Connects through an outage of up to `limit`. Also returns the time that the failed attempts took.
     async fn connected_within(&self, limit: Duration) -> Fallible<(LeaseClient, Duration)> {
-        let (began, mut backoff, mut waited) = (self.context.now(), RECONNECT, Duration::ZERO);
-        let elapsed = || self.context.now().since(began);
+        let (began, mut waited) = (self.context.now(), Duration::ZERO);
+        let mut retry = Retry::of_connection(limit);
         loop {
+            let tried = self.context.now();
             match self.connecting()?.await {
-                Err(Failure::Unavailable(cause)) if elapsed() < limit => {
+                Err(Failure::Unavailable(cause)) => {
+                    let next = retry.next(Setback::Outage, tried, self.context.now());
+                    let Some(next) = next else { return Err(Failure::Unavailable(cause)) };
                     if waited.is_zero() {
                         tracing::warn!(target: "leasehold::python", "waiting for a connection: {cause}");
                     }
-                    self.context.sleep(backoff.next_jittered().min(limit.saturating_sub(elapsed()))).await;
-                    waited = elapsed();
+                    self.context.sleep_until(next.min(began + limit)).await;
+                    waited = self.context.now().since(began);
                 }
                 connected => return Ok((connected?, waited)),
             }

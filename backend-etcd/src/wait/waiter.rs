@@ -31,6 +31,7 @@ use etcd_client::{EventType, ResponseHeader, WatchFilterType, WatchOptions, Watc
 use futures_util::future::{Either, select};
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::task::AbortOnDrop;
+use leasehold_core::backend::Retry;
 use leasehold_core::{
     AcquireRequest, BackendError, Contention, ErrorKind, Mode, PollWaiter, Waiter, async_trait,
 };
@@ -280,14 +281,15 @@ impl Waiter for EtcdWaiter {
     async fn leave(&mut self) {
         let (store, owner) = (&self.store, &self.request.owner);
         self.watch = None;
-        // After a failure, dropping the waiter hands the entry to the sweeper.
-        if let Some(place) = store.places.of(owner, &self.request.name, store.link.now())
-            && store
-                .unstand(owner, &place, store.link.begin_within("leave", place.lease.granted))
-                .await
-                .is_ok()
-        {
-            store.places.remove(owner);
+        let mut retry = Retry::of_leftover();
+        while let Some(place) = store.places.of(owner, &self.request.name, store.link.now()) {
+            let (sent_at, call) = (store.link.now(), store.link.begin_within("leave", place.lease.granted));
+            match store.unstand(owner, &place, call).await {
+                Ok(()) => return store.places.remove(owner),
+                Err(error) if retry.pause(&store.link.context, &error, sent_at).await => {}
+                // Dropping the waiter hands the entry to the sweeper.
+                Err(_) => return,
+            }
         }
     }
 }

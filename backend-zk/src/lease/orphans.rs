@@ -6,7 +6,8 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 
-use leasehold_core::backend::Retry;
+use leasehold_backend_common::task::slept_until;
+use leasehold_core::backend::{Retry, Setback};
 
 use crate::conn::session::Key;
 use crate::core::Store;
@@ -37,13 +38,15 @@ async fn delete(store: Weak<Store>, key: Key, path: String) {
             Ok(session) => store.delete(&session, &path, call).await,
             Err(error) => Err(error.into()),
         };
-        let may_stand = match deleted {
-            Err(Failure::Error(error)) => error.is_outage(),
-            other => matches!(other, Err(Failure::SessionOver)),
+        let setback = match deleted {
+            Err(Failure::Error(error)) => Setback::of(&error),
+            Err(Failure::SessionOver) => Setback::Outage,
+            _ => return,
         };
         let context = link.context.clone();
         drop(store);
-        if !may_stand || !retry.pause(&context, tried).await {
+        let Some(next) = retry.next(setback, tried, context.now()) else { return };
+        if !slept_until(&context, next).await {
             return;
         }
     }

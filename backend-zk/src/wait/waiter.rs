@@ -22,6 +22,7 @@ use futures_util::future::{BoxFuture, Either, select};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::room;
 use leasehold_backend_common::task::AbortOnDrop;
+use leasehold_core::backend::Retry;
 use leasehold_core::{
     AcquireRequest, Admission, BackendError, Backoff, BootTime, Contention, PollWaiter, Waiter, async_trait,
 };
@@ -250,9 +251,16 @@ impl Waiter for ZkWaiter {
         let store = &self.store;
         // This does not wake the sweeper. Dropping the waiter does, if the delete fails or is cancelled.
         store.table.mark(entry.place, Kind::Ended, entry.keep_until);
-        let call = store.link.begin_within("leave", entry.session.granted);
-        if let Ok(()) | Err(Failure::NoNode) = store.end_node(&entry, Duration::ZERO, call).await {
-            store.table.remove(entry.place);
+        let mut retry = Retry::of_leftover();
+        loop {
+            let (sent_at, call) = (store.link.now(), store.link.begin_within("leave", entry.session.granted));
+            match store.end_node(&entry, Duration::ZERO, call).await {
+                Ok(()) | Err(Failure::NoNode) => return store.table.remove(entry.place),
+                Err(Failure::Error(error))
+                    if !entry.session.is_over()
+                        && retry.pause(&store.link.context, &error, sent_at).await => {}
+                Err(_) => return,
+            }
         }
     }
 }

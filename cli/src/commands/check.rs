@@ -5,8 +5,8 @@ use leasehold::{HoldMode, Holder, Holders, LeaseName, Token};
 
 use crate::context::admin::holders;
 use crate::context::connect::Target;
+use crate::context::in_job::InJob;
 use crate::context::job_env::{name_of_job, token_of_job};
-use crate::context::timing::ask;
 use crate::context::values::{name, token};
 use crate::output::exit::{Ending, Exit, Failure, stale};
 use crate::output::show::state;
@@ -29,7 +29,8 @@ pub(crate) fn run(
     CheckArgs { name, token, quiet }: CheckArgs,
 ) -> Result<Ending, Failure> {
     let (name, token) = (name.map_or_else(name_of_job, Ok)?, token.map_or_else(token_of_job, Ok)?);
-    ask(target, async |client| {
+    let in_job = InJob::new(target, quiet, move || crate::job::deadline::has_passed(token));
+    in_job.ask(async |client| {
         // Readers share a token: one that was forced out must not pass for the others.
         let own = crate::context::job_env::fingerprint(&name, token);
         let is_it = |holder: &Holder| match &own {

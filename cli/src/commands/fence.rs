@@ -1,19 +1,15 @@
 //! `leasehold fence`: records a fencing token in the store or beside a file, and rejects a stale one.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::Args;
 use leasehold::{Fenced, FencedFile, FencedFileError, LeaseName, Token};
 
 use crate::context::connect::Target;
+use crate::context::in_job::InJob;
 use crate::context::job_env::token_of_job;
-use crate::context::timing::ask_store;
 use crate::context::values::{fenced_name, token};
 use crate::output::exit::{Ending, Exit, Failure, stale};
-
-/// Between two attempts to advance a fence.
-const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
 pub(crate) struct FenceArgs {
@@ -54,30 +50,21 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
             quiet,
         );
     }
-    ask_store(&target.resolve()?, target, async |client, context| {
-        let give_up = context.now() + target.op_timeout;
+    let in_job = InJob::new(target, quiet, move || crate::job::deadline::has_passed(token));
+    in_job.ask(async |client| {
         let fenced = client.backend().facets().fenced.ok_or_else(|| {
             Failure::config(format_args!("{} stores do not support fences", client.profile().name))
         })?;
-        // A job skips its write when this fails, so a short outage is waited out: the switch of a migration, or a failover.
-        let advance = async |name: &LeaseName, token: Token| loop {
-            match fenced.advance(name, token).await {
-                Err(e) if e.is_retryable() && context.now() + RETRY_AFTER * 2 < give_up => {
-                    context.sleep(RETRY_AFTER).await;
-                }
-                answer => break answer,
-            }
-        };
         let mut names = vec![lease];
         // A mark that the name already has stays in force. Any mark rejects the smallest token.
         if *lease != args.name
             && (crate::context::job_env::has_permit_names()
-                || advance(&args.name, Token::FIRST).await? != Fenced::Accepted)
+                || fenced.advance(&args.name, Token::FIRST).await? != Fenced::Accepted)
         {
             names.push(&args.name);
         }
         for name in names {
-            if let Fenced::Stale(e) = advance(name, token).await? {
+            if let Fenced::Stale(e) = fenced.advance(name, token).await? {
                 crate::context::history::refused(name, &e, name.as_str());
                 return stale(quiet, format_args!("{name:?}: {e}"));
             }

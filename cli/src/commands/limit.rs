@@ -5,6 +5,7 @@ use leasehold::{Error, LeaseClient, LeaseName, Lock};
 use serde_json::json;
 
 use crate::context::connect::Target;
+use crate::context::timing::read;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::write_line;
 use crate::output::show::to_json_text;
@@ -33,6 +34,9 @@ impl LimitArgs {
 }
 
 pub(crate) fn run(target: Target<'_>, args: &LimitArgs) -> Result<Ending, Failure> {
+    if args.only_reads() {
+        return read(target, async |client| set_and_show(client, args).await);
+    }
     target.session(async |client, _| set_and_show(client, args).await)
 }
 

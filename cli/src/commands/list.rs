@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::context::admin::admin;
 use crate::context::connect::Target;
+use crate::context::outage::briefly;
 use crate::context::timing::scan;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::fit::holders_within;
@@ -31,7 +32,9 @@ pub(crate) struct ListArgs {
 }
 
 pub(crate) fn run(target: Target<'_>, args: &ListArgs) -> Result<Ending, Failure> {
-    scan(target, async |client, context| list(client, context, args).await)
+    scan(target, async |client, context| {
+        briefly(client.operation_timeout(), async || list(client, context, args).await).await
+    })
 }
 
 /// The taken names, and the error of an unreadable record that ended the list early.

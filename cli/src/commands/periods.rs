@@ -4,6 +4,7 @@ use clap::Args;
 use leasehold::LeaseName;
 
 use crate::context::connect::Target;
+use crate::context::timing::read;
 use crate::output::exit::{Ending, Failure};
 use crate::output::period::{document, failed, table};
 use crate::output::stdout::print;
@@ -19,7 +20,7 @@ pub(crate) struct PeriodsArgs {
 }
 
 pub(crate) fn run(target: Target<'_>, args: &PeriodsArgs) -> Result<Ending, Failure> {
-    target.session(async |client, _| {
+    read(target, async |client| {
         let finished = client.lock(&args.name).finished_periods().await.map_err(failed)?;
         print(match &*finished {
             _ if args.json => document(&args.name, "finished", &finished),

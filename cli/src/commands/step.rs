@@ -14,15 +14,16 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use leasehold::{LeaseClient, LeaseName, Settings, StepError, StepLog, Token};
 use sha2::{Digest, Sha256};
 
-use crate::context::connect::{self, Patience, Target};
+use crate::context::connect::{self, Target};
+use crate::context::in_job::InJob;
 use crate::context::job_env::token_of_job;
-use crate::context::outage::{self, Outage};
+use crate::context::outage;
 use crate::context::step_log::{JOB_VAR, failed};
 use crate::context::step_spool::Spool;
 use crate::context::values::{fenced_name, token};
@@ -69,11 +70,9 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
     let runtime = connect::runtime()?;
     let watchdog = connect::watchdog()?;
     let (spool, reporter) = (Spool::of_job(name, token), Reporter::new(args.quiet, false, false));
-    let connect = || connect::client(&store, &watchdog, target, Patience::Retry);
-    // The run around this step has reached the store with these permissions, so a failure is no mistake in the setup.
-    let is_patient = spool.is_some() && target.store.is_none() && !target.is_timeout_given;
-    let client = runtime.block_on(through_outage(is_patient, reporter, connect))?;
-    let opened = runtime.block_on(through_outage(is_patient, reporter, || async {
+    let in_job = InJob::new(target, args.quiet, move || crate::job::deadline::has_passed(token));
+    let client = runtime.block_on(in_job.connect(&store, &watchdog))?;
+    let opened = runtime.block_on(in_job.repeat(async || {
         let inspection = client.inspect(name).await?;
         if !crate::context::admin::is_held_with(&inspection, token) {
             let now = held(&inspection);
@@ -127,36 +126,6 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
     runtime.block_on(connect::finish(&client, &watchdog, connect::CLEAN_UP_LIMIT));
     runtime.shutdown_background();
     ending
-}
-
-/// Repeats `call` during a failover, if the step `is_patient`. The run around it stops the step if the lease does not last.
-async fn through_outage<T, F: Future<Output = Result<T, Failure>>>(
-    is_patient: bool,
-    reporter: Reporter,
-    call: impl Fn() -> F,
-) -> Result<T, Failure> {
-    let mut outage = Outage::new();
-    loop {
-        let tried = Instant::now();
-        let failure = match call().await {
-            Err(failure) if is_patient => failure,
-            result => return result,
-        };
-        if !(outage.is_outlasted(&failure)
-            || outage.may_be_demotion(&failure)
-            || outage.may_be_rotation(&failure))
-        {
-            return Err(failure);
-        }
-        if outage.is_new() {
-            reporter.warn(
-                "warning",
-                serde_json::json!({}),
-                format_args!("waiting for a connection: {}", failure.message),
-            );
-        }
-        tokio::time::sleep(outage.next_pause(&failure, tried)).await;
-    }
 }
 
 /// Records a step. If that is slow, the run around the step can finish it, in case this process is stopped first.

@@ -1,13 +1,14 @@
 //! Repeats the steps of a command while the server is full or away.
 
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use leasehold::{LeaseName, Settings};
+use leasehold::backend::{Retry, Setback};
+use leasehold::{BootTime, Clock, LeaseName, Settings, SystemClock};
 use serde_json::json;
 
 use crate::context::connect::Target;
-use crate::context::outage::Outage;
+use crate::context::outage::OUTAGE_MAX;
 use crate::output::exit::Failure;
 use crate::output::report::{Reporter, Weight};
 
@@ -20,7 +21,7 @@ pub(crate) struct Admission<'a> {
     pub(crate) waits_through_outages: bool,
     pub(crate) target: Target<'a>,
     /// When the store last refused or granted the name.
-    pub(crate) reached_at: &'a Mutex<Option<Instant>>,
+    pub(crate) reached_at: &'a Mutex<Option<BootTime>>,
 }
 
 impl Admission<'_> {
@@ -52,55 +53,62 @@ impl Admission<'_> {
         step: impl AsyncFn(Duration) -> Result<T, Failure>,
         pause: impl AsyncFn(Duration) -> Result<(), Failure>,
     ) -> Result<T, Failure> {
-        let (began, before) = (Instant::now(), *waited);
-        let mut current: Option<Outage> = None;
+        let (began, before) = (SystemClock.now(), *waited);
+        let mut retry = Retry::of_connection(Duration::MAX);
         loop {
-            let tried = Instant::now();
+            let tried = SystemClock.now();
             let result = step(*waited).await;
-            let left = self.wait.saturating_sub(before + began.elapsed());
+            let now = SystemClock.now();
+            let left = self.wait.saturating_sub(before + now.since(began));
             let failure = match result {
                 Err(failure) if !left.is_zero() => failure,
                 result => return result,
             };
-            // The failure after a response begins a new outage.
-            current.take_if(|outage| self.reached_at() > Some(outage.began));
-            let outage = current.get_or_insert_with(Outage::new);
-            if !self.waits_out(&failure, outage, tried) {
-                return Err(failure);
+            let reached_at = self.reached_at();
+            if retry.failing_since().is_some_and(|since| reached_at > Some(since)) {
+                retry = Retry::of_connection(Duration::MAX);
             }
-            if outage.is_new() {
+            let is_new = retry.failing_since().is_none();
+            self.set_limits(&mut retry, failure.setback, tried);
+            // A try that was refused may have waited for long before the store failed.
+            let sent_at = if reached_at > Some(tried) { now } else { tried };
+            let Some(next) = retry.next(failure.setback, sent_at, now) else { return Err(failure) };
+            if is_new {
                 let fields = json!({ "lease": self.name.as_str(), "message": failure.message });
                 let line = format_args!("waiting for a connection: {}", failure.message);
                 // A mistyped address must not look like a healthy standby in a service's log.
-                let weight = if failure.is_connection_limit { Weight::Progress } else { Weight::Warning };
+                let weight =
+                    if failure.setback == Setback::Full { Weight::Progress } else { Weight::Warning };
                 self.reporter.say(weight, "warning", fields, line);
             }
-            pause(outage.next_pause(&failure, tried).min(left)).await?;
-            *waited = before + began.elapsed();
+            pause(next.since(now).min(left)).await?;
+            *waited = before + SystemClock.now().since(began);
         }
     }
 
-    fn waits_out(&self, failure: &Failure, outage: &Outage, tried: Instant) -> bool {
-        if failure.is_connection_limit {
-            return true;
-        }
-        // After a response to the same try, the library has already waited for the permissions.
-        if self.reached_at().is_some_and(|at| at < tried) && outage.may_be_rotation(failure) {
-            return true;
-        }
-        if self.waits_through_outages {
-            return failure.is_outage || outage.may_be_demotion(failure);
-        }
-        // A plain run has no limit, so it has to report a store that is gone for good.
-        !self.target.is_timeout_given && self.reached_at().is_some() && outage.is_outlasted(failure)
+    /// Tells `retry` how long this command outlasts the `setback` of a try that began at `tried`.
+    fn set_limits(&self, retry: &mut Retry, setback: Setback, tried: BootTime) {
+        let reached_at = self.reached_at();
+        retry.outage_limit = match reached_at {
+            _ if self.waits_through_outages || setback == Setback::Full => Duration::MAX,
+            // A plain run has no limit, so it has to report a store that is gone for good.
+            Some(_) if !self.target.is_timeout_given => OUTAGE_MAX,
+            _ => Duration::ZERO,
+        };
+        let is_trusted = match setback {
+            Setback::Replica => self.waits_through_outages,
+            // After a response to the same try, the library has already waited for the permissions.
+            _ => reached_at.is_some_and(|at| at < tried),
+        };
+        retry.doubt_limit = if is_trusted { Retry::DOUBT_MAX } else { Duration::ZERO };
     }
 
     /// The store has refused or granted the name.
     pub(crate) fn note_response(&self) {
-        *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(SystemClock.now());
     }
 
-    fn reached_at(&self) -> Option<Instant> {
+    fn reached_at(&self) -> Option<BootTime> {
         *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold::backend::StoreTimeouts;
+use leasehold::backend::{Setback, StoreTimeouts};
 use leasehold::{BackendContext, BootTime, ConnectError, LeaseClient, StoreUrl, Watchdog};
 
 use crate::context::config::{Store, Surroundings, only_reads};
@@ -129,13 +129,12 @@ pub(crate) async fn client_reporting(
 ) -> Result<LeaseClient, Failure> {
     match open(store, watchdog, target, patience, wait, reported).await {
         Ok(Ok(client)) => Ok(client),
-        // Credentials that have never worked are a mistake, not an outage.
         Ok(Err(ConnectError::Backend(e))) => Err(Failure {
-            is_outage: e.is_retryable(),
+            setback: Setback::of_first_connection(&e),
             ..Failure::of_store(&e, format_args!("{}: {e}", store.url))
         }),
         Ok(Err(e)) => Err(Failure::new(of_kind(e.kind()), format_args!("{}: {e}", store.url))),
-        Err(limit) => Err(Failure { is_outage: true, ..silent(store, limit) }),
+        Err(limit) => Err(Failure { setback: Setback::Outage, ..silent(store, limit) }),
     }
 }
 

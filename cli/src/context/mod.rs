@@ -5,6 +5,7 @@ pub(crate) mod admission;
 pub(crate) mod config;
 pub(crate) mod connect;
 pub(crate) mod history;
+pub(crate) mod in_job;
 pub(crate) mod job_env;
 pub(crate) mod marks;
 pub(crate) mod outage;

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use leasehold::backend::Setback;
 use leasehold::{BackendContext, LeaseClient, LeaseName};
 
 use crate::context::config::Store;
 use crate::context::connect::{Target, with_client};
+use crate::context::outage::briefly;
 use crate::output::duration::show;
 use crate::output::exit::{Ending, Exit, Failure};
 
@@ -30,13 +32,32 @@ pub(crate) fn ask_store(
     work: impl AsyncFnOnce(&LeaseClient, &BackendContext) -> Result<Ending, Failure>,
 ) -> Result<Ending, Failure> {
     with_client(store, target, async |client, context| {
-        let (op_timeout, work) = (client.operation_timeout(), work(client, context));
-        let ended = match target.is_timeout_given {
-            true => context.timeout(op_timeout, work).await,
-            false => context.request_timeout(op_timeout, work).await,
-        };
-        ended.ok_or_else(|| silent(store, op_timeout))?
+        in_time(store, target, client, context, work(client, context)).await
     })
+}
+
+/// The result of `work`, within the limits of [`ask_store`].
+pub(crate) async fn in_time<T>(
+    store: &Store,
+    target: Target<'_>,
+    client: &LeaseClient,
+    context: &BackendContext,
+    work: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let op_timeout = client.operation_timeout();
+    let ended = match target.is_timeout_given {
+        true => context.timeout(op_timeout, work).await,
+        false => context.request_timeout(op_timeout, work).await,
+    };
+    ended.ok_or_else(|| silent(store, op_timeout))?
+}
+
+/// Runs a command that only reads, and prints nothing before its last request. It is repeated after a passing error.
+pub(crate) fn read<T>(
+    target: Target<'_>,
+    work: impl AsyncFn(&LeaseClient) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    target.session(async |client, _| briefly(client.operation_timeout(), async || work(client).await).await)
 }
 
 /// [`scan_store`] on the selected store.
@@ -86,7 +107,8 @@ async fn silence(client: &LeaseClient, context: &BackendContext, op_timeout: Dur
 }
 
 fn silent(store: &Store, op_timeout: Duration) -> Failure {
-    Failure::new(Exit::Unavailable, format!("{} did not respond within {}", store.url, show(op_timeout)))
+    let message = format!("{} did not respond within {}", store.url, show(op_timeout));
+    Failure { setback: Setback::Outage, ..Failure::new(Exit::Unavailable, message) }
 }
 
 #[cfg(test)]

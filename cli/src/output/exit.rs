@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use leasehold::backend::Setback;
 use serde_json::{Value, json};
 
 use crate::output::next::Next;
@@ -185,12 +186,8 @@ impl From<Exit> for Ending {
 pub(crate) struct Failure {
     pub(crate) ending: Ending,
     pub(crate) message: String,
-    /// The server is up and has no free connection, so waiting helps.
-    pub(crate) is_connection_limit: bool,
-    /// The store may return.
-    pub(crate) is_outage: bool,
-    /// The first connection has reached a replica, which may be the primary of a moment ago.
-    pub(crate) is_replica: bool,
+    /// Whether waiting can help.
+    pub(crate) setback: Setback,
     /// What to run about it.
     pub(crate) next: Option<Next>,
 }
@@ -200,20 +197,13 @@ impl Failure {
         Failure {
             ending: ending.into(),
             message: crate::output::excerpt::shortened(&message.to_string()),
-            is_connection_limit: false,
-            is_outage: false,
-            is_replica: false,
+            setback: Setback::Permanent,
             next: None,
         }
     }
 
     pub(crate) fn of_store(error: &leasehold::BackendError, message: impl fmt::Display) -> Self {
-        Failure {
-            is_connection_limit: error.is_connection_limit(),
-            is_outage: error.is_outage(),
-            is_replica: error.is_replica(),
-            ..Self::new(of_kind(error.kind()), message)
-        }
+        Failure { setback: Setback::of(error), ..Self::new(of_kind(error.kind()), message) }
     }
 
     pub(crate) fn usage(message: impl fmt::Display) -> Self {

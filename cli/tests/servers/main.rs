@@ -19,6 +19,7 @@ mod migration_page;
 mod mysql;
 mod operators;
 mod outages;
+mod passing_errors;
 mod quorum;
 mod reading;
 mod record_cli;

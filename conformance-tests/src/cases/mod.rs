@@ -30,6 +30,7 @@ pub(crate) mod mutex;
 pub(crate) mod name;
 pub(crate) mod observe;
 pub(crate) mod order;
+pub(crate) mod passing;
 pub(crate) mod permits;
 pub(crate) mod prefix;
 pub(crate) mod reader_list;

@@ -129,7 +129,7 @@ impl LeaseClient {
         LeaseClient { client, io: Io(Arc::new(watchdog.context())) }
     }
 
-    /// Tries once to acquire the name, without waiting. Takes at most the operation timeout.
+    /// Acquires the name unless somebody holds it. Takes at most the operation timeout.
     ///
     /// # Errors
     /// As [`leasehold::LeaseClient::try_acquire`](crate::LeaseClient::try_acquire).

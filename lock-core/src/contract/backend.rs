@@ -186,8 +186,9 @@ pub trait Waiter: Debug + Send {
         false
     }
 
-    /// Leaves the store's queue and waits for the confirmation, which dropping cannot do. Called when a wait times out, and
-    /// before the waiter is replaced.
+    /// Leaves the store's queue and waits for the confirmation, which dropping cannot do. Called when a wait ends without a
+    /// grant, also by a cancellation, and before the waiter is replaced. It should [retry](crate::backend::Retry) through an
+    /// outage: the client lists it as a pending write, and drops the waiter after six seconds at the latest.
     async fn leave(&mut self) {}
 }
 

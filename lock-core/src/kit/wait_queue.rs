@@ -6,7 +6,7 @@
 //! 1. A waiter joins the queue, and refreshes its entry after a third of the entry's TTL.
 //! 2. The store grants a free name only to the first live entry, and removes that entry with the grant.
 //! 3. A release notifies the first waiter. Each refresh also checks the name, so a lost notification only costs time.
-//! 4. A waiter that gives up removes its entry. The entry of a dead waiter expires.
+//! 4. A waiter that gives up removes its entry, also through a short outage. The entry of a dead waiter expires.
 //! 5. A join without a response may be applied when a frozen store returns. Its entry is removed again after the outage.
 
 use std::collections::HashSet;
@@ -26,7 +26,7 @@ use crate::kit::retry::Retry;
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, BackendContext, BackendError, BootTime, Claim, Contention, OwnerId, PollWaiter,
-    WaiterView,
+    WaiterView, WriteKind,
 };
 
 /// Stores let a grant expire up to this much after the time that they report.
@@ -113,17 +113,28 @@ impl QueueEntries {
         // The first removal that succeeds may have been sent during the outage too, and may have overtaken the join.
         for _ in 0..2 {
             context.sleep_until(context.now() + LATE_JOIN_PAUSE).await;
-            loop {
-                if self.owners.locked().contains(&claim.owner) {
-                    return;
-                }
-                let sent_at = context.now();
-                let Err(error) = queue.leave(&claim).await else { break };
-                if !error.is_outage() || !retry.pause(&context, sent_at).await {
-                    return;
-                }
+            if !self.remove_stored(&*queue, &claim, &context, &mut retry).await {
+                return;
             }
         }
+    }
+
+    /// Removes an entry from the store, unless its owner joins again. Returns whether the store has confirmed that.
+    async fn remove_stored(
+        &self,
+        queue: &dyn WaitQueue,
+        claim: &Claim,
+        context: &BackendContext,
+        retry: &mut Retry,
+    ) -> bool {
+        while !self.owners.locked().contains(&claim.owner) {
+            let sent_at = context.now();
+            let Err(error) = queue.leave(claim).await else { return true };
+            if !retry.pause(context, &error, sent_at).await {
+                break;
+            }
+        }
+        false
     }
 
     /// Joins the queue of the request's name. Subscribe to notifications first.
@@ -313,7 +324,7 @@ impl QueueEntry {
         true
     }
 
-    /// Removes the entry now.
+    /// Removes the entry now. In an outage it retries until the entry has expired.
     ///
     /// # Cancel safety
     /// If the future is dropped, the removal continues in the background.
@@ -338,15 +349,20 @@ impl QueueEntry {
         let (entries, context) = (Arc::clone(&self.entries), self.context.clone());
         let (queue, claim, counted) =
             (Arc::clone(&self.queue), self.claim.clone(), self.entries.leaving.subscribe());
+        let mut retry = Retry::of(WriteKind::Leave, self.ttl);
         Some(self.context.io().spawn(async move {
             if let Some(joining) = joining {
                 may_join_late |= joining.await.is_ok_and(|joined| is_unanswered(&joined));
             }
-            if is_queued {
-                // An entry that stays expires.
-                let _ = queue.leave(&claim).await;
-            }
+            let sent_at = context.now();
+            let left = if is_queued { queue.leave(&claim).await } else { Ok(()) };
             drop(counted);
+            if let Err(error) = left
+                && retry.pause(&context, &error, sent_at).await
+            {
+                // An entry that stays expires.
+                entries.remove_stored(&*queue, &claim, &context, &mut retry).await;
+            }
             if may_join_late {
                 let io = context.io().clone();
                 drop(io.spawn(entries.remove_late(queue, claim, context)));

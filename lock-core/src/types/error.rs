@@ -73,6 +73,7 @@ struct Inner {
     backend: &'static str,
     name: Option<LeaseName>,
     message: String,
+    is_contention: bool,
     is_connection_limit: bool,
     is_refused_connection: bool,
     is_replica: bool,
@@ -123,6 +124,7 @@ impl BackendError {
             backend,
             name: None,
             message: message.into(),
+            is_contention: false,
             is_connection_limit: false,
             is_refused_connection: false,
             is_replica: false,
@@ -186,6 +188,19 @@ impl BackendError {
         });
         self.0.source = Some(Arc::new(source));
         self
+    }
+
+    /// Marks a retryable error as a lost race: the store works, and other clients have kept overtaking the call. A caller that
+    /// may wait retries it, and it does not count towards [`Settings::outage_limit`](crate::Settings::outage_limit).
+    #[must_use]
+    pub fn with_contention(mut self) -> Self {
+        self.0.is_contention = true;
+        self
+    }
+
+    /// Whether the call has [lost a race](BackendError::with_contention).
+    pub fn is_contention(&self) -> bool {
+        self.0.is_contention
     }
 
     /// Marks the error as caused by the server's connection limit.

@@ -25,6 +25,8 @@ pub enum WriteKind {
     Release,
     /// The removal of an internal lease, or of a grant that a cancelled acquire may have left.
     Cleanup,
+    /// The removal of a waiter's entry from the store's queue.
+    Leave,
     /// Records of the history.
     History,
     /// The copy for a quorum's node that is slower than the majority.
@@ -43,6 +45,7 @@ impl WriteKind {
             WriteKind::Record => "record",
             WriteKind::Release => "release",
             WriteKind::Cleanup => "cleanup",
+            WriteKind::Leave => "leave",
             WriteKind::History => "history",
             WriteKind::Replica => "replica",
         }
@@ -69,6 +72,7 @@ impl fmt::Display for PendingWrite {
             WriteKind::Record => "the record of the finished work under",
             WriteKind::Release => "the release of",
             WriteKind::Cleanup => "the clean-up of",
+            WriteKind::Leave => "the removal of a waiter from the queue of",
             WriteKind::History => "the history of",
             WriteKind::Replica => "a slow node's copy of",
         };

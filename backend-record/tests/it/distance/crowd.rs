@@ -22,6 +22,20 @@ impl Far {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn readers_that_start_together_all_run_despite_an_outage_limit() {
+    let (far, mut locks) = (Far::queued(256), Vec::new());
+    // As the CLI has it.
+    let settings = Settings::new().outage_limit(LeaseClient::OPERATION_TIMEOUT);
+    for _ in 0..100 {
+        locks.push(far.client().await.lock("doc").settings(settings.clone()).shared());
+    }
+    far.server.lock().round_trip = MS * 100;
+    let ran = join_all(locks.iter().map(|lock| lock.run(async |_| sleep(MS * 1_000).await))).await;
+    let failed: Vec<_> = ran.into_iter().filter_map(Result::err).collect();
+    assert!(failed.is_empty(), "{} failed: {:?}", failed.len(), failed[0]);
+}
+
 /// The least time that any of the leases has left during two TTLs.
 async fn least_left(leases: &[Lease], ttl: Duration) -> Duration {
     let mut least = ttl;

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use crate::context::admin::{holders, is_taken};
 use crate::context::config::Store;
 use crate::context::connect::Target;
+use crate::context::outage::briefly;
 use crate::context::timing::scan_store;
 use crate::context::values::name;
 use crate::output::exit::{Ending, Failure};
@@ -35,7 +36,10 @@ pub(crate) struct InspectArgs {
 
 pub(crate) fn run(target: Target<'_>, args: &InspectArgs) -> Result<Ending, Failure> {
     let store = target.resolve()?;
-    scan_store(&store, target, async |client, context| inspect(client, context, target, &store, args).await)
+    scan_store(&store, target, async |client, context| {
+        briefly(client.operation_timeout(), async || inspect(client, context, target, &store, args).await)
+            .await
+    })
 }
 
 /// A read that adds to the answer, and must not cost it.

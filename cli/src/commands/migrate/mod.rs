@@ -16,7 +16,8 @@ use args::Job;
 pub(crate) use args::MigrateArgs;
 
 use crate::context::connect::{Target, block_on};
-use crate::output::exit::{Ending, Exit, Failure, of_kind};
+use crate::context::outage::briefly;
+use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::format::Output;
 use crate::output::progress::with_progress;
 use crate::output::report::write_line;
@@ -78,7 +79,8 @@ async fn act(
         migration_of(clients, stores.id.as_deref(), context.clone())?.accepting(args.accept.iter().copied());
     let (goal, until) = match job {
         Job::Plan => {
-            let plan = with_progress(&context, READING, migration.plan()).await.map_err(failed)?;
+            let read = async || with_progress(&context, READING, migration.plan()).await.map_err(failed);
+            let plan = briefly(LeaseClient::OPERATION_TIMEOUT, read).await?;
             return Ok(told(args.output, &plan_text(&plan), &plan_json(&plan)));
         }
         Job::Prepare { allow_unused_source } => {
@@ -203,7 +205,7 @@ async fn go(
 
 fn failed(error: MigrationError) -> Failure {
     let exit = match &error {
-        MigrationError::Store(e) => of_kind(e.kind()),
+        MigrationError::Store(e) => return Failure::of_store(e, &error),
         MigrationError::TargetInUse { .. } | MigrationError::SourceInUse { .. } => Exit::Busy,
         MigrationError::StoreMissing => Exit::Unavailable,
         MigrationError::SourceUnused => {
@@ -220,7 +222,8 @@ async fn status(
     migration: &Migration,
     context: &BackendContext,
 ) -> Result<Ending, Failure> {
-    let status = with_progress(context, READING, migration.status()).await.map_err(failed)?;
+    let read = async || with_progress(context, READING, migration.status()).await.map_err(failed);
+    let status = briefly(LeaseClient::OPERATION_TIMEOUT, read).await?;
     let plain = if status.is_final { &stores.to } else { &stores.from };
     Ok(told(args.output, &status_text(&status, plain), &status_json(&status, plain)))
 }

@@ -103,7 +103,9 @@ impl Files {
         for place in places {
             records.extend(match place {
                 Place::File(file) => of_file(&file, wanted)?,
-                Place::Auto => target.session(async |client, _| of_store(client, prefix, wanted).await)?,
+                Place::Auto => crate::context::timing::read(target, async |client| {
+                    of_store(client, prefix, wanted).await
+                })?,
             });
         }
         records.retain(|record| wanted(&record.lease));

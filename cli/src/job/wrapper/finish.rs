@@ -163,7 +163,8 @@ impl Wrapper<'_> {
             client.finish_clean_up(limit).await;
         }
         crate::context::connect::finish(client, watchdog, Duration::ZERO).await;
-        left.iter().all(|write| matches!(write.kind, WriteKind::History | WriteKind::Replica))
+        left.iter()
+            .all(|write| matches!(write.kind, WriteKind::History | WriteKind::Leave | WriteKind::Replica))
     }
 
     /// Completes once a signal has asked this run to end, or its parent has ended.

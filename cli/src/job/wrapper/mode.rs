@@ -1,17 +1,16 @@
 //! The kind of lock that a run takes: exclusive, shared, a permit, or once per period.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use leasehold::{Contention, Error, LeaseClient, Lock, Period, PeriodWarning, Schedule, Settings, Zone};
 use serde_json::json;
 
 use super::Wrapper;
+use crate::context::outage::briefly;
 use crate::job::args::RunArgs;
 use crate::output::exit::{Exit, Failure};
 use crate::output::report::Weight;
 
-/// The pause before a period's record is read again during an outage.
-const RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Shorter periods come from loops and not from schedulers, so that skips near their end are routine.
 const SCHEDULED_MIN: Duration = Duration::from_secs(60);
 
@@ -115,17 +114,11 @@ impl Wrapper<'_> {
     pub(super) async fn check_period(&self, is_under_lease: bool) -> Result<(), Failure> {
         let Some((job, period)) = self.period.get() else { return Ok(()) };
         let (name, again) = (&self.args.name, self.suggest.after_skip(&self.args.name, &period.schedule));
-        let give_up = Instant::now() + self.target.op_timeout.min(self.wait());
-        let reading = async {
-            loop {
-                match job.status().await {
-                    Err(Error::Backend(e)) if e.is_outage() && Instant::now() + RETRY_AFTER < give_up => {}
-                    read => return read,
-                }
-                tokio::time::sleep(RETRY_AFTER).await;
-            }
-        };
-        let status = self.unless_interrupted(reading).await?;
+        let reading = briefly(self.target.op_timeout, async || match job.status().await {
+            Err(Error::Backend(e)) => Err(e.into()),
+            read => Ok(read),
+        });
+        let status = self.unless_interrupted(reading).await??;
         if let Ok(status) = &status
             && let Some(warning) = &status.warning
             && (status.is_done || is_under_lease)

@@ -1,7 +1,5 @@
 //! The state of one run. The other files of this folder add its methods.
 
-use std::time::Instant;
-
 use super::behind::{FrontHandle, FrontSays};
 use super::parent::Parent;
 use super::plan::StopPlan;
@@ -48,7 +46,7 @@ pub(in crate::job) struct Wrapper<'a> {
     pub(in crate::job) target: Target<'a>,
     pub(in crate::job) suggest: Suggest,
     /// When the store last refused or granted the name.
-    pub(in crate::job) reached_at: std::sync::Mutex<Option<Instant>>,
+    pub(in crate::job) reached_at: std::sync::Mutex<Option<leasehold::BootTime>>,
     /// The job and period of `--once-per` or `--once-for`.
     pub(in crate::job) period: std::sync::OnceLock<(leasehold::OncePer, leasehold::Period)>,
 }

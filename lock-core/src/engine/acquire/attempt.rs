@@ -49,6 +49,8 @@ pub(crate) struct Pursuit<'a> {
     pub(super) late_from: Option<BootTime>,
     /// The end of the caller's wait.
     pub(super) waits_until: BootTime,
+    /// When the next attempt times out at the latest.
+    pub(super) ends_by: BootTime,
     /// Until when the caller would ask again after a late grant.
     pub(super) retries_until: BootTime,
     /// The mean round trip of the last attempt on a slow link, and otherwise all its time.
@@ -81,6 +83,7 @@ impl<'a> Pursuit<'a> {
             spared: 0,
             late_from: None,
             waits_until: BootTime::ZERO,
+            ends_by: BootTime::MAX,
             retries_until: BootTime::ZERO,
             round_trip: Duration::ZERO,
             is_internal: false,
@@ -107,6 +110,11 @@ impl<'a> Pursuit<'a> {
     /// Who asks now: another one after each release.
     pub(crate) fn owner(&self) -> OwnerId {
         self.owner
+    }
+
+    /// Whether the store may hold a grant for this owner, which its next attempt would take over.
+    pub(super) fn is_unclear(&self) -> bool {
+        self.unclear
     }
 
     /// One attempt, and one more with a floor when its token was not larger than one seen before.
@@ -187,7 +195,8 @@ impl<'a> Pursuit<'a> {
         let client = self.client;
         let sent_at = client.now();
         let request = self.request(sent_at, floor);
-        let (backend, limit) = (self.backend(), self.timeout().min(self.settings.ttl));
+        let limit = self.timeout().min(self.settings.ttl).min(self.ends_by.since(sent_at));
+        let backend = self.backend();
         let is_emulated = self.is_emulated();
         let start =
             self.late_from.take().map_or(sent_at, |from| from.clamp(sent_at - limit / 4 * 3, sent_at));

@@ -11,6 +11,7 @@ pub(crate) mod local_queue;
 pub(crate) mod meter;
 mod nesting;
 pub(crate) mod outcome;
+mod queued;
 pub(crate) mod readers;
 mod step;
 pub(crate) mod throttle;
@@ -29,23 +30,21 @@ use tracing::Instrument;
 use crate::engine::events;
 use crate::engine::modes::Route;
 use crate::kit::readers::{Group, has_groups};
-use crate::kit::retry::DENIAL_MAX;
+use crate::kit::retry::{Retry, Setback};
 use crate::{
-    AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Lease, LeaseClient, LeaseName,
-    OwnerId, Settings, TryAcquire, Wait, Waiter,
+    AcquireError, BackendError, BootTime, Contention, Effect, Lease, LeaseClient, LeaseName, Settings,
+    TryAcquire, Wait, Waiter,
 };
 use admission::Admission;
 use attempt::Pursuit;
 use entering::{at_head, has_room_for_reader, spared, will_wait};
 use local_queue::Place;
 use meter::Acquiring;
+use queued::Queued;
 use readers::Gate;
-use step::{Action, Blocker, Event, Subscription, WaitState};
+use step::{Action, Blocker, Event, Leftover, Subscription, WaitState};
 pub(crate) use step::{FIRST_WAIT, Role};
 use throttle::{Ticket, Unserved};
-
-/// How long a waiter stays for the removal of its queue entry.
-const LEAVE_LIMIT: Duration = Duration::from_millis(250);
 
 /// Starts the reads that the caller needs after a grant, so that they share the attempt's round trip.
 pub(crate) type Prefetch = dyn Fn() -> BoxFuture<'static, ()> + Send + Sync;
@@ -70,7 +69,7 @@ impl<'a> Waiting<'a> {
         let mut state = WaitState::new(now, wait, settings.outage_limit);
         state.patience = client.0.operation_timeout;
         if settings.outlasts_denials {
-            state.denial_limit = DENIAL_MAX;
+            state.denial_limit = Retry::DOUBT_MAX;
         }
         Waiting {
             client,
@@ -85,6 +84,12 @@ impl<'a> Waiting<'a> {
 
     pub(crate) fn observed_by(self, observer: &'a mut (dyn FnMut(&Contention) + Send)) -> Self {
         Waiting { observer: Some(observer), ..self }
+    }
+
+    /// For a caller that `has_held` the name: its permissions have worked, so it outlasts denials from the first attempt on.
+    pub(crate) fn having_held(mut self, has_held: bool) -> Self {
+        (self.state.has_waited, self.state.may_subscribe) = (has_held, has_held);
+        self
     }
 
     pub(crate) fn is_try(&self) -> bool {
@@ -225,7 +230,9 @@ impl<'a> Waiting<'a> {
         prefetch: Option<&Prefetch>,
     ) -> Result<TryAcquire, AcquireError> {
         (pursuit.spared, pursuit.waits_until) = (spared, self.state.deadline());
-        pursuit.retries_until = self.state.retries_late_grant_until();
+        (pursuit.retries_until, pursuit.ends_by) =
+            (self.state.retries_late_grant_until(), self.state.repeats_until);
+        let owner = pursuit.owner();
         let answer = {
             let attempt = pin!(pursuit.attempt());
             match prefetch {
@@ -235,6 +242,11 @@ impl<'a> Waiting<'a> {
         };
         // A queue entry would keep the number, although it joins only after those tasks.
         pursuit.spared = 0;
+        self.state.leftover = match pursuit.is_unclear() {
+            _ if pursuit.owner() != owner => Leftover::Obstacle,
+            true => Leftover::Grant,
+            false => Leftover::Nothing,
+        };
         answer
     }
 
@@ -262,7 +274,7 @@ impl<'a> Waiting<'a> {
         let mut place: Option<Place> = None;
         let mut ticket: Option<Ticket> = None;
         let mut pursuit = Pursuit::new(client, name, settings, route);
-        let mut waiter: Option<(OwnerId, Box<dyn Waiter>)> = None;
+        let mut queued = Queued::new(client, name);
         let (mut seen, mut lease, mut error) = (Contention::default(), None, None::<AcquireError>);
         // A gate or a guard is part of another attempt, unless a waiter takes it between its attempts.
         let may_queue = role != Role::Internal || self.state.deadline() == BootTime::MAX;
@@ -272,7 +284,8 @@ impl<'a> Waiting<'a> {
         // Nothing renews a detached holder, so the last refusal can be brought up to date.
         let mut detached_seen_at = None;
         loop {
-            let now = if self.is_try() && route.is_none() && !needs_admission {
+            let has_failed = matches!(event, Event::Failed { .. });
+            let now = if self.is_try() && route.is_none() && !needs_admission && !has_failed {
                 BootTime::ZERO
             } else {
                 client.now()
@@ -291,7 +304,7 @@ impl<'a> Waiting<'a> {
                 (Some(admission), Event::Granted | Event::Late | Event::Refused { .. }) => {
                     admission.answered(now)
                 }
-                (Some(admission), Event::Failed { .. }) => {
+                (Some(admission), Event::Failed { setback, .. }) if setback != Setback::Denied => {
                     admission.report(error.as_ref().and_then(AcquireError::backend), now);
                 }
                 _ => {}
@@ -302,7 +315,7 @@ impl<'a> Waiting<'a> {
             }
             let is_arriving = event == Event::Start(role);
             let is_called = event == Event::Woken { lag: Some(Duration::ZERO) }
-                || waiter.as_ref().is_some_and(|(_, waiter)| waiter.is_first());
+                || queued.waiter.as_ref().is_some_and(|(_, waiter)| waiter.is_first());
             // Places bound the tasks that wait in the store. Their polls need no ticket, or their entries would expire.
             let is_poll = !is_called && matches!(event, Event::Subscribed { .. } | Event::Woken { .. });
             if let (Action::Attempt, Some(route), None) = (action, route, &ticket)
@@ -366,7 +379,7 @@ impl<'a> Waiting<'a> {
                 Action::Subscribe(until) => match subscribe(client, &pursuit, until).await {
                     Some(Ok(new)) => {
                         let is_blocked = new.is_blocked();
-                        waiter = Some((pursuit.owner(), new));
+                        queued.waiter = Some((pursuit.owner(), new));
                         Event::Subscribed { is_blocked }
                     }
                     Some(Err(failure)) => {
@@ -380,7 +393,7 @@ impl<'a> Waiting<'a> {
                     }
                 },
                 Action::Wait(until) => {
-                    let Some((_, waiter)) = &mut waiter else {
+                    let Some((_, waiter)) = &mut queued.waiter else {
                         unreachable!("a wait follows a subscription")
                     };
                     if matches!(event, Event::Subscribed { .. }) {
@@ -413,8 +426,7 @@ impl<'a> Waiting<'a> {
                             if role != Role::Internal && !seen.is_nested {
                                 self.observe(&seen);
                             }
-                            // An entry belongs to one owner, and the owner changes after an unknown outcome.
-                            let own = waiter.as_ref().filter(|(owner, _)| *owner == pursuit.owner());
+                            let own = queued.waiter.as_ref().filter(|(owner, _)| *owner == pursuit.owner());
                             refused(&seen, route.map(|route| &**route), own.map(|(_, waiter)| &**waiter))
                         }
                         Err(late @ AcquireError::GrantedTooLate { .. }) => {
@@ -429,12 +441,14 @@ impl<'a> Waiting<'a> {
                     Event::Done
                 }
                 Action::Leave => {
-                    leave(client, waiter.take()).await;
+                    queued.step_out().await;
                     Event::Done
                 }
                 Action::Revise { is_arriving } => {
                     let Some(route) = route else { unreachable!("only permits have a limit") };
-                    leave(client, waiter.take_if(|_| is_arriving)).await;
+                    if is_arriving {
+                        queued.step_out().await;
+                    }
                     match self.in_attempt(Box::pin(route.revise(is_arriving)).as_mut()).await {
                         Ok(true) => Event::Done,
                         Ok(false) => Event::Hopeless,
@@ -442,7 +456,7 @@ impl<'a> Waiting<'a> {
                     }
                 }
                 Action::StepAside(until) => {
-                    leave(client, waiter.take()).await;
+                    queued.step_out().await;
                     place = None;
                     client.0.watchdog.sleep_until(until).await;
                     Event::Done
@@ -462,15 +476,17 @@ impl<'a> Waiting<'a> {
                     }
                     if route.is_some_and(|route| route.is_emulated) {
                         // The store does not know that this grant ends the wait.
-                        leave(client, waiter).await;
+                        queued.step_out().await;
                     }
+                    // The grant has removed the entry.
+                    let _waiter = queued.waiter.take();
                     if let Some(place) = place.filter(|_| route.is_none()) {
                         place.hold(&lease.cell, &settings.holder, now);
                     }
                     return Ok(TryAcquire::Granted(lease));
                 }
                 Action::TimeOut => {
-                    leave(client, waiter).await;
+                    queued.leave().await;
                     if let (Some(at), Some(holder)) = (detached_seen_at, &mut seen.holder) {
                         for left in [&mut seen.remaining, &mut holder.remaining].into_iter().flatten() {
                             *left = left.saturating_sub(client.now().since(at));
@@ -500,7 +516,9 @@ fn report<'a>(
 ) {
     let failure = match event {
         Event::Granted | Event::Late | Event::Refused { .. } | Event::Hopeless => None,
-        Event::Failed { is_outage: true, .. } | Event::Denied { .. } => error.and_then(AcquireError::backend),
+        Event::Failed { setback, .. } if setback != Setback::Permanent => {
+            error.and_then(AcquireError::backend)
+        }
         _ => return,
     };
     places.for_each(|place| place.report(failure, now));
@@ -539,17 +557,7 @@ fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>
 
 fn failed(error: Option<&BackendError>) -> Event {
     let since = error.map_or(BootTime::ZERO, BackendError::failing_since);
-    let is_outage = error.is_some_and(BackendError::is_outage);
-    match error.map(BackendError::kind) {
-        Some(ErrorKind::PermissionDenied) if !is_outage => Event::Denied { since },
-        _ => Event::Failed { is_outage, since },
-    }
-}
-
-async fn leave(client: &LeaseClient, waiter: Option<(OwnerId, Box<dyn Waiter>)>) {
-    if let Some((_, mut waiter)) = waiter {
-        client.by(client.now() + LEAVE_LIMIT, waiter.leave()).await;
-    }
+    Event::Failed { setback: error.map_or(Setback::Permanent, Setback::of), since }
 }
 
 async fn back_off(client: &LeaseClient, name: &LeaseName, cause: Option<&BackendError>, until: BootTime) {

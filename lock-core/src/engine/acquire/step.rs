@@ -12,7 +12,7 @@
 //! ```
 //!
 //! 1. **Local queue.** Only the first of a client's tasks contends in the store. It [yields](super::handover) first if
-//!    it has just released the name. A try skips the queue, and makes one attempt. A caller for permits enters it only
+//!    it has just released the name. A try skips the queue, and ends at the first refusal. A caller for permits enters it only
 //!    after a refusal. Readers have a queue of their own, in which they wait only if many of them wait in the store.
 //! 2. **Subscribe, then attempt, then wait**, so that no release is missed (I9). After a
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt. Then, and for a
@@ -20,26 +20,22 @@
 //!    has used up the wait, because the name may have become free meanwhile.
 //! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
 //! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
-//! 5. **Outages.** Attempts are retried with backoff until the deadline or the outage limit. Denials count as one
-//!    for a minute at most, once the caller has had to wait. A grant that arrives over or nearly over is retried too, a few times.
+//! 5. **Failures** are retried by [the common rule](Retry), until the deadline or the outage limit. Denials count as an outage
+//!    once the caller has had to wait. A grant that arrives over or nearly over is retried too, a few times. The deadline limits
+//!    the wait for other holders: a try, and a wait whose owner may have been granted the name, repeat a failed request within the
+//!    operation timeout. Otherwise rivals would skip their work for a grant that nobody uses.
 //! 6. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
-//! 7. **Other clients' steps** are no reason for a refusal, so they are waited out also after the deadline.
+//! 7. **Other clients' steps** and lost races are no reason for a refusal, so they are waited out also after the deadline.
 //!
 //! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
 
 use std::time::Duration;
 
 use crate::engine::modes::REFRESH;
-use crate::kit::backoff::Backoff;
-use crate::kit::retry::{DENIAL_MAX, OUTAGE_BACKOFF_DIVISOR};
+use crate::kit::retry::{Retry, Setback};
 use crate::types::rng::Jitter;
 use crate::{BootTime, LeaseClient, PollWaiter, Wait};
 
-/// The backoff doubles from the minimum to the maximum. In a long outage it grows further, so that many waiters do not
-/// overload a store that comes back. After a failover of 40 s, a waiter is still back within 1.25 s.
-const BACKOFF_MIN: Duration = Duration::from_millis(25);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
-const OUTAGE_BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// How long a client that subscribed first waits for its turn before it asks who holds the name.
 pub(crate) const FIRST_WAIT: Duration = Duration::from_millis(500);
 /// How long a subscription may outlast the deadline. On a slow link it takes several times as long as an attempt, but
@@ -89,6 +85,17 @@ pub(super) enum Subscription {
     First,
 }
 
+/// What the last failed attempt may have left in the store.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Leftover {
+    #[default]
+    Nothing,
+    /// A grant that the next attempt would take over.
+    Grant,
+    /// A grant of an abandoned owner, for which the next attempt would be refused.
+    Obstacle,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Event {
     /// An acquire begins.
@@ -123,11 +130,7 @@ pub(super) enum Event {
     },
     /// A request failed, also one between two acquires. The time before `since` is not its fault.
     Failed {
-        is_outage: bool,
-        since: BootTime,
-    },
-    /// As `Failed`, for lack of a permission.
-    Denied {
+        setback: Setback,
         since: BootTime,
     },
     /// The action's time has passed, or it has no result.
@@ -176,25 +179,24 @@ pub(super) struct WaitState {
     started: BootTime,
     /// `None` for a try.
     until: Option<BootTime>,
-    outage_limit: Option<Duration>,
+    retry: Retry,
     /// For how long denials are retried.
     pub(super) denial_limit: Duration,
-    /// For how long after the deadline other clients' steps are waited out.
+    /// For how long after the deadline other clients' steps are waited out, and failed requests are repeated.
     pub(super) patience: Duration,
     /// The mean round trip of the last attempt on a slow link, and otherwise all its time.
     pub(super) round_trip: Duration,
-    /// The store's last response, the end of the last wait, or the start of the outage that followed.
+    /// The store's last response, or the end of the last wait.
     answered: BootTime,
-    has_failed_since: bool,
-    backoff: Backoff,
+    pub(super) leftover: Leftover,
+    /// When an attempt that is repeated after the deadline has to end.
+    pub(super) repeats_until: BootTime,
     /// Whether the store has shown that the caller's permissions suffice for waiting.
     pub(super) has_waited: bool,
     /// Whether the caller has joined the store's queue, or held the name exclusively. A refusal does not prove that it may write.
     pub(super) may_subscribe: bool,
     late_grants: u32,
     last_late_grant: BootTime,
-    /// The first and the last of the recent denials. Answers between them do not count: only writes may be denied.
-    denials: Option<(BootTime, BootTime)>,
     /// The last action that was returned.
     action: Action,
     acquire: Progress,
@@ -225,21 +227,22 @@ impl WaitState {
             Wait::AtMost(limit) if !mutant!(WaitNeverTimesOut) => now + limit,
             Wait::AtMost(_) | Wait::Forever => BootTime::MAX,
         });
+        let mut retry = Retry::of_request(Duration::MAX);
+        retry.outage_limit = outage_limit.unwrap_or(Duration::MAX);
         WaitState {
             started: now,
             until,
-            outage_limit,
-            denial_limit: outage_limit.map_or(DENIAL_MAX, |limit| limit.min(DENIAL_MAX)),
+            denial_limit: retry.outage_limit.min(Retry::DOUBT_MAX),
+            retry,
             patience: LeaseClient::OPERATION_TIMEOUT,
             round_trip: Duration::ZERO,
             answered: now,
-            has_failed_since: false,
-            backoff: Backoff::new(BACKOFF_MIN, BACKOFF_MAX),
+            leftover: Leftover::Nothing,
+            repeats_until: BootTime::MAX,
             has_waited: false,
             may_subscribe: false,
             late_grants: 0,
             last_late_grant: now,
-            denials: None,
             action: Action::Fail,
             acquire: Progress::default(),
         }
@@ -277,11 +280,8 @@ impl WaitState {
 
     /// Ends the current outage.
     fn answered(&mut self, now: BootTime) {
-        (self.answered, self.has_failed_since) = (now, false);
-        // A store that denies only some requests would otherwise be asked without a pause.
-        if self.denied_since(now).is_none() {
-            self.backoff.reset();
-        }
+        (self.answered, self.leftover, self.repeats_until) = (now, Leftover::Nothing, BootTime::MAX);
+        self.retry.answered(now);
     }
 
     /// As [`WaitState::answered`], when the store has made the caller wait.
@@ -337,23 +337,22 @@ impl WaitState {
             {
                 Action::Wait(now + FIRST_WAIT)
             }
-            (action, Event::Denied { since }) => {
+            (action, Event::Failed { setback: Setback::Denied, since }) => {
                 self.has_waited &= self.may_subscribe || !matches!(action, Action::Subscribe(_));
-                let is_outage = self.record_denial(now) < self.denial_limit && self.has_waited;
-                // The store responds, so denials have a limit of their own.
-                self.answered = now;
-                self.step(Event::Failed { is_outage, since }, now)
+                self.retry.doubt_limit = if self.has_waited { self.denial_limit } else { Duration::ZERO };
+                self.failed(Setback::Denied, since, now)
             }
             (_, Event::Late) => {
                 // The store responds, so late grants have a limit of their own.
                 (self.answered, self.last_late_grant) = (now, now);
+                self.retry.responded();
                 self.late_grants += 1;
-                let is_outage = self.late_grants <= LATE_GRANTS_MAX;
-                self.step(Event::Failed { is_outage, since: BootTime::ZERO }, now)
+                let may_retry = self.late_grants <= LATE_GRANTS_MAX && now < self.deadline();
+                self.failed(if may_retry { Setback::Outage } else { Setback::Permanent }, BootTime::ZERO, now)
             }
             // The attempt reports what is wrong.
             (Action::Subscribe(_), Event::Failed { since, .. }) if is_first_round => {
-                self.record_failure(since);
+                self.retry.note_failure(self.answered.max(since));
                 Action::Attempt
             }
             (_, Event::Woken { lag }) => self.after_wait(lag, now),
@@ -367,10 +366,7 @@ impl WaitState {
             (_, Event::Refused { by, subscription }) => self.refused(by, subscription, now),
             (Action::BlockReaders, Event::Done) => self.after_refusal(now),
             (_, Event::Granted) => self.granted(now),
-            (_, Event::Failed { is_outage, since }) => {
-                self.record_failure(since);
-                self.failed(is_outage, since, now)
-            }
+            (_, Event::Failed { setback, since }) => self.failed(setback, since, now),
             (_, Event::Subscribed { .. } | Event::Done) => Action::Attempt,
         };
         self.action
@@ -464,36 +460,33 @@ impl WaitState {
         Action::Grant { lag, waited_until }
     }
 
-    /// Only the first failure dates an outage, so that every outage reaches its limit.
-    fn record_failure(&mut self, since: BootTime) {
-        if !std::mem::replace(&mut self.has_failed_since, true) {
-            self.answered = self.answered.max(since);
+    /// `since` is zero for a failure that no request has timed.
+    fn failed(&mut self, setback: Setback, since: BootTime, now: BootTime) -> Action {
+        (self.acquire.lag, self.repeats_until) = (None, BootTime::MAX);
+        self.retry.note_failure(self.answered.max(since));
+        if !matches!(setback, Setback::Outage | Setback::Full) {
+            self.answered = now;
         }
-    }
-
-    /// The first of the recent denials.
-    fn denied_since(&self, now: BootTime) -> Option<BootTime> {
-        self.denials.filter(|(_, last)| now.since(*last) < DENIAL_MAX / 2).map(|(first, _)| first)
-    }
-
-    /// Returns for how long requests have been denied.
-    fn record_denial(&mut self, now: BootTime) -> Duration {
-        let first = self.denied_since(now).unwrap_or(now);
-        self.denials = Some((first, now));
-        now.since(first)
-    }
-
-    fn failed(&mut self, is_outage: bool, since: BootTime, now: BootTime) -> Action {
-        self.acquire.lag = None;
-        let outage = now.since(self.answered);
-        if !is_outage || now >= self.deadline() || self.outage_limit.is_some_and(|limit| outage >= limit) {
-            return Action::Fail;
+        let sent_at = if since == BootTime::ZERO { now } else { since };
+        let Some(next) = self.retry.next(setback, sent_at, now) else { return Action::Fail };
+        if now < self.deadline() {
+            return Action::BackOff(next.min(self.deadline()));
         }
-        self.backoff.longest = (outage / OUTAGE_BACKOFF_DIVISOR).clamp(BACKOFF_MAX, OUTAGE_BACKOFF_MAX);
-        let pause = self.backoff.next_jittered();
-        // A request that has timed out counts as most of the pause, or the name would stay idle for both after a failover.
-        let spent = if since == BootTime::ZERO { Duration::ZERO } else { now.since(since) };
-        Action::BackOff((now + pause.saturating_sub(spent).max(pause.min(BACKOFF_MIN))).min(self.deadline()))
+        // A gate or a guard is part of another attempt, which is repeated as a whole.
+        let may_repeat = self.acquire.role != Role::Internal && self.leftover != Leftover::Obstacle;
+        let is_repeated = may_repeat
+            && match setback {
+                Setback::Contention => self.hindered_for(now) < Some(self.patience),
+                Setback::Outage | Setback::Full
+                    if self.is_immediate() || self.leftover == Leftover::Grant =>
+                {
+                    let began = self.retry.failing_since().unwrap_or(now);
+                    self.repeats_until = began + self.patience;
+                    next < began + Retry::of_try(self.patience).limit
+                }
+                _ => false,
+            };
+        if is_repeated { Action::BackOff(next) } else { Action::Fail }
     }
 }
 
@@ -509,8 +502,9 @@ mod tests {
     use super::*;
 
     const HEAD: Event = AtHead { pause: None, has_just_waited: false };
-    const OUTAGE: Event = Failed { is_outage: true, since: BootTime::ZERO };
-    const DENIED: Event = Event::Denied { since: BootTime::ZERO };
+    const OUTAGE: Event = Failed { setback: Setback::Outage, since: BootTime::ZERO };
+    const DENIED: Event = Failed { setback: Setback::Denied, since: BootTime::ZERO };
+    const LOST_RACE: Event = Failed { setback: Setback::Contention, since: BootTime::ZERO };
 
     fn at(ms: u64) -> BootTime {
         BootTime::ZERO + Duration::from_millis(ms)
@@ -534,11 +528,64 @@ mod tests {
         }
     }
 
+    /// When the caller gives up, if every request from `from` on fails at once.
+    fn gives_up_at(state: &mut WaitState, setback: Setback, from: u64) -> BootTime {
+        let mut now = at(from);
+        while let BackOff(until) = state.step(Failed { setback, since: now }, now) {
+            now = until;
+            assert_eq!(state.step(Done, now), Attempt);
+        }
+        assert_eq!(state.action, Fail);
+        now
+    }
+
+    fn trying(role: Role, outage_limit: Option<Duration>) -> WaitState {
+        let mut state = WaitState::new(at(0), None, outage_limit);
+        expect(&mut state, &[(1_000, Start(role), Attempt)]);
+        state
+    }
+
     #[test]
-    fn a_try_makes_one_attempt() {
-        for (event, end) in [(refused(Blocker::Readers, Subscription::None), TimeOut), (OUTAGE, Fail)] {
-            let mut state = WaitState::new(at(5), None, None);
-            expect(&mut state, &[(5, Start(Role::Lock), Attempt), (5, event, end)]);
+    fn a_try_ends_at_the_first_refusal() {
+        let steps = [(1_000, refused(Blocker::Readers, Subscription::None), TimeOut)];
+        expect(&mut trying(Role::Lock, None), &steps);
+    }
+
+    #[test]
+    fn a_try_repeats_a_failed_request_within_the_operation_timeout() {
+        let mut state = trying(Role::Lock, None);
+        let end = gives_up_at(&mut state, Setback::Outage, 1_000);
+        assert!((at(4_250)..at(4_750)).contains(&end), "{end:?}");
+        assert_eq!(state.repeats_until, at(6_000));
+        let mut obstructed = WaitState { leftover: Leftover::Obstacle, ..trying(Role::Lock, None) };
+        for state in [
+            &mut obstructed,
+            &mut trying(Role::Internal, None),
+            &mut trying(Role::Lock, Some(Duration::ZERO)),
+        ] {
+            assert_eq!(gives_up_at(state, Setback::Outage, 1_000), at(1_000));
+        }
+        assert_eq!(gives_up_at(&mut trying(Role::Lock, None), Setback::Denied, 1_000), at(1_000));
+    }
+
+    #[test]
+    fn a_wait_passes_its_deadline_only_for_a_grant_that_it_may_have() {
+        assert_eq!(gives_up_at(&mut attempting(Role::Lock, None), Setback::Outage, 9_900), at(10_000));
+        let mut unclear = WaitState { leftover: Leftover::Grant, ..attempting(Role::Lock, None) };
+        let end = gives_up_at(&mut unclear, Setback::Outage, 9_900);
+        assert!((at(13_150)..at(13_650)).contains(&end), "{end:?}");
+    }
+
+    #[test]
+    fn a_lost_race_is_no_outage() {
+        let mut state = attempting(Role::Reader, Some(Duration::from_secs(2)));
+        let end = gives_up_at(&mut state, Setback::Contention, 1);
+        assert!((at(15_000)..=at(15_500)).contains(&end), "{end:?}");
+        let mut state = attempting(Role::Reader, Some(Duration::from_secs(2)));
+        for (ms, event) in
+            [(1, OUTAGE), (1_900, LOST_RACE), (3_000, Failed { setback: Setback::Outage, since: at(3_000) })]
+        {
+            assert!(matches!(state.step(event, at(ms)), BackOff(_)), "at {ms} ms");
         }
     }
 
@@ -623,7 +670,7 @@ mod tests {
             assert_eq!(state.step(Done, now), Attempt);
         }
         assert!((at(7_000)..=at(7_500)).contains(&now), "{now:?}");
-        assert!(pauses[0] <= BACKOFF_MIN && pauses[pauses.len() - 1] >= BACKOFF_MAX / 2, "{pauses:?}");
+        assert!(pauses[0].as_millis() <= 25 && pauses[pauses.len() - 1].as_millis() >= 250, "{pauses:?}");
     }
 
     #[test]
@@ -702,7 +749,7 @@ mod tests {
 
     #[test]
     fn only_the_first_failure_dates_an_outage() {
-        let since = |ms| Failed { is_outage: true, since: at(ms) };
+        let since = |ms| Failed { setback: Setback::Outage, since: at(ms) };
         let mut state = attempting(Role::Lock, Some(Duration::from_secs(2)));
         assert!(matches!(state.step(since(3_000), at(3_000)), BackOff(_)));
         expect(&mut state, &[(3_025, Done, Attempt), (6_000, since(6_000), Fail)]);
@@ -721,7 +768,10 @@ mod tests {
 
     #[test]
     fn other_errors_go_to_the_caller() {
-        expect(&mut attempting(Role::Lock, None), &[(1, Failed { is_outage: false, since: at(0) }, Fail)]);
+        expect(
+            &mut attempting(Role::Lock, None),
+            &[(1, Failed { setback: Setback::Permanent, since: at(0) }, Fail)],
+        );
     }
 
     #[test]

@@ -4,9 +4,9 @@ use crate::engine::acquire::{Role, Waiting};
 use crate::{AcquireError, Contention, Lease, LeaseClient, LeaseName, Settings, TryAcquire, Wait};
 
 impl LeaseClient {
-    /// Tries once to acquire the name, without waiting. Each request to the store takes at most the operation timeout,
-    /// and the attempt at most the TTL. If this client has just dropped a guard of the name, that release comes first, with
-    /// a timeout of its own.
+    /// Acquires the name unless somebody holds it. A request that fails is repeated under the same owner, within the
+    /// operation timeout or a shorter [`Settings::outage_limit`], and an attempt takes at most the TTL. If this client has just
+    /// dropped a guard of the name, that release comes first, with a timeout of its own.
     ///
     /// A held name also returns `Ok`, so match on the result. [`Lock::try_acquire`](crate::Lock::try_acquire)
     /// returns an error instead.

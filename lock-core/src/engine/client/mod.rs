@@ -239,6 +239,7 @@ impl LeaseClient {
     pub(crate) fn contended(&self, name: &LeaseName, cause: &str) -> BackendError {
         let message = format!("{cause}; nothing was granted. Retry");
         BackendError::new(ErrorKind::Unavailable, Effect::Unknown, self.profile().name, "acquire", message)
+            .with_contention()
             .with_name(name)
     }
 

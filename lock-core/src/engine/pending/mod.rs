@@ -6,6 +6,7 @@
 //! | Record | for five minutes or one TTL, whichever is longer | as long |
 //! | Release | while the grant may exist | as long, and a minute at most |
 //! | Clean-up | for one TTL | up to two seconds; six while its requests succeed |
+//! | Leave | for six seconds | up to two seconds |
 //! | History | while its queue lives | a second; five while its requests succeed |
 //! | Replica | never | 300 ms |
 //!
@@ -96,6 +97,7 @@ impl LeaseClient {
         let (pending, context, began) = (&self.0.pending, self.0.watchdog.context(), self.now());
         let until = |entry: &Entry| match entry.kind {
             WriteKind::History | WriteKind::Replica => entry.moment_ends(began).min(began + limit),
+            WriteKind::Leave => entry.progress_ends(began).min(began + limit),
             _ => began + limit,
         };
         pending.last_call(began);
@@ -107,7 +109,8 @@ impl LeaseClient {
         let mut left = self.pending_writes();
         left.retain(|write| write.kind != WriteKind::Replica);
         left.iter().take(REPORTED_MAX).for_each(|write| events::unfinished(self.profile().name, write));
-        left.iter().filter(|write| write.kind != WriteKind::History).count() + self.0.pending.attempts()
+        let may_hold = |write: &&PendingWrite| !matches!(write.kind, WriteKind::History | WriteKind::Leave);
+        left.iter().filter(may_hold).count() + self.0.pending.attempts()
     }
 
     async fn reporting(&self, waiting: impl Future<Output = ()> + Send) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::engine::events;
-use crate::kit::retry::Retry;
+use crate::kit::retry::{Retry, Setback};
 use crate::types::pending::Ticket;
 use crate::{BackendError, Effect, LeaseClient, LeaseName, WriteKind};
 
@@ -32,8 +32,7 @@ impl LeaseClient {
             }
             let now = self.now();
             let Err(error) = answer else { return answer };
-            let next = retry.is_temporary(&error, now).then(|| retry.next(sent_at, now)).flatten();
-            let Some(next) = next else { return Err(error) };
+            let Some(next) = retry.next(Setback::of(&error), sent_at, now) else { return Err(error) };
             if warned_at.is_none_or(|at| now.since(at) >= WARN_EVERY) {
                 warned_at = Some(now);
                 events::no_answer(self.profile().name, name, &error, next.since(now));

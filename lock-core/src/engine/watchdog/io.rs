@@ -17,7 +17,7 @@ use crate::engine::events;
 use crate::engine::measured::Measured;
 use crate::kit::call_context::relayed;
 use crate::kit::request_timeout::RequestTimeout;
-use crate::kit::retry::Retry;
+use crate::kit::retry::{Retry, Setback};
 use crate::metrics::Meters;
 use crate::types::pending::Ticket;
 use crate::types::sync::guarded;
@@ -480,11 +480,8 @@ async fn release(timing: &Timing, mut task: ReleaseTask) {
             }
         };
         let now = timing.now();
-        if !retry.is_temporary(&error, now) {
-            return task.tell("refused");
-        }
-        let Some(next) = retry.next(sent_at, now).filter(|_| now < task.until) else {
-            return task.tell("expired");
+        let Some(next) = retry.next(Setback::of(&error), sent_at, now).filter(|_| now < task.until) else {
+            return task.tell(if error.is_outage() { "expired" } else { "refused" });
         };
         task.ticket.set_error(Some(&error));
         timing.sleep(next.since(now)).await;

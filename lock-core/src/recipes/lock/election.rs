@@ -9,16 +9,15 @@ use futures_util::stream::{BoxStream, unfold};
 
 use super::{Error, Lock, Options, run_and_release};
 use crate::engine::events;
-use crate::kit::retry::DENIAL_MAX;
 use crate::kit::watch::Watch;
 use crate::{
-    AcquireError, BackendError, CancellationToken, ErrorKind, HolderView, Inspection, Lease, LeaseClient,
-    LeaseName, LeaseOver, NameError, Settings,
+    AcquireError, CancellationToken, HolderView, Inspection, Lease, LeaseClient, LeaseName, LeaseOver,
+    NameError, Settings,
 };
 
 /// How long a lost notification can delay an observer.
 const OBSERVE_REFRESH: Duration = Duration::from_secs(2);
-/// The pause of an observer after an outage, and of a former leader after a denial.
+/// The pause of an observer after an outage.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// By default, a leader's work stops this fraction of the TTL, or of a shorter `max_hold`, before its lease ends.
 const STOP_MARGIN_DIVISOR: u32 = 10;
@@ -182,29 +181,16 @@ impl Election {
             let Settings { ttl, max_hold, .. } = options.settings;
             options.settings.stop_margin = ttl.min(max_hold.unwrap_or(ttl)) / STOP_MARGIN_DIVISOR;
         }
+        // A former leader's permissions have worked, so it outlasts their replacement as standbys do.
+        options.has_held = self.name.as_ref().is_ok_and(|name| options.client.0.token_marks.knows(name));
         let lock = Lock::exclusive(self.name.clone(), options);
-        let client = &self.options.client;
-        let began = client.now();
         loop {
             match lock.acquire().await {
                 Err(Error::Acquire(AcquireError::GrantedTooLate { .. }))
                     if self.options.wait == Duration::MAX => {}
-                Err(Error::Backend(error))
-                    if self.is_deposed_by(&error) && client.now().since(began) < DENIAL_MAX =>
-                {
-                    client.0.watchdog.sleep_until(client.now() + RETRY_PAUSE).await;
-                }
                 elected => return elected,
             }
         }
-    }
-
-    /// Whether a former leader without a limit on its wait is denied. Its permissions have worked, so it outlasts their
-    /// replacement as standbys do.
-    fn is_deposed_by(&self, error: &BackendError) -> bool {
-        error.kind() == ErrorKind::PermissionDenied
-            && self.options.wait == Duration::MAX
-            && self.name.as_ref().is_ok_and(|name| self.options.client.0.token_marks.knows(name))
     }
 
     /// As [`Election::campaign`], but withdraws and returns `None` once `stop` is cancelled.

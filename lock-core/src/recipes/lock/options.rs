@@ -23,6 +23,8 @@ pub(super) struct Options {
     pub(super) label: Option<String>,
     pub(super) meta: Vec<(String, String)>,
     pub(super) wait: Duration,
+    /// Whether the caller has held the name, which shows that its permissions suffice.
+    pub(super) has_held: bool,
 }
 
 impl Options {
@@ -33,6 +35,7 @@ impl Options {
             label: None,
             meta: Vec::new(),
             wait: Duration::MAX,
+            has_held: false,
         }
     }
 
@@ -59,6 +62,7 @@ impl Options {
     /// Starts a wait. A limit of zero makes it a try.
     pub(super) fn waiting(&self) -> Waiting<'_> {
         Waiting::new(&self.client, &self.settings, (!self.wait.is_zero()).then_some(Wait::AtMost(self.wait)))
+            .having_held(self.has_held)
     }
 
     /// The settings with their holder label, if the store can keep them.
