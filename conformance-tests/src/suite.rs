@@ -431,7 +431,8 @@ async fn end(
     let tokens = shown.into_iter().chain(granted.filter_map(|token| Token::new(*token).ok()));
     for token in tokens {
         let (by, reason) = ("leasehold conformance", "the run has ended");
-        let request = ForceRelease::new(seen.name.clone(), token, by, reason, SystemClock.now());
+        let request =
+            ForceRelease::new(seen.name.clone(), token, by, reason, Duration::ZERO, SystemClock.now());
         match admin.force_release(&request).await? {
             Released::NotHeld { .. } => {}
             _ => return Ok(true),

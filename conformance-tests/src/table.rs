@@ -376,6 +376,8 @@ pub const CASES: &[Case] = cases! {
         => admin::holder_learns_who_revoked_and_why;
     "admin/forced_release_may_keep_the_name" needs [Admin, KeepFor] proven_by [ReleaseIgnoresKeepFor]
         => admin::forced_release_may_keep_the_name;
+    "admin/forced_release_outlasts_the_old_lease" needs [Admin, KeepFor] proven_by [ReleaseIgnoresKeepFor]
+        => revoke::forced_release_outlasts_the_old_lease;
     "admin/forced_out_holder_frees_no_kept_name" needs [Admin, KeepFor] proven_by [KeptNameIsFreedAgain, ReleaseIgnoresOwner, RenewIgnoresOwner]
         => admin::forced_out_holder_frees_no_kept_name;
     "admin/forced_out_lease_frees_no_kept_name" needs [Admin, KeepFor] proven_by [KeptNameIsFreedAgain, ReleaseIgnoresOwner]

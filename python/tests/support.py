@@ -150,7 +150,8 @@ def inspected(cli, url, name):
 
 
 def force_release(cli, url, lease):
-    done = cli("force-release", "--store", url, "--token", lease.token, "--reason", "a test", lease.name)
+    options = ("--token", lease.token, "--keep-for", "0", "--reason", "a test")
+    done = cli("force-release", "--store", url, *options, lease.name)
     assert done.returncode == 0, done.stderr
 
 

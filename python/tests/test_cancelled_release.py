@@ -110,7 +110,8 @@ def proxy(redis_url: str) -> Iterator[Proxy]:
 def end_lease(cli, connect, redis_url: str, name: str) -> Work:
     def end() -> None:
         token = connect(redis_url).election(name).leader().token
-        done = cli("force-release", "--store", redis_url, "--token", token, "--reason", "a test", name)
+        options = ("--token", token, "--keep-for", "0", "--reason", "a test")
+        done = cli("force-release", "--store", redis_url, *options, name)
         assert done.returncode == 0, done.stderr
 
     return end

@@ -83,7 +83,7 @@ async fn check_brief_holders(fixture: &Fixture) {
     release(backend, &converted).await;
 
     let held = lingering_grant(backend, rival).await;
-    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", Duration::ZERO, now());
     rival.force_release(&force).await.expect("forced");
     until("the entry is removed", SHORT, async || (waiting().await == Some(0)).then_some(())).await;
     let next = grant(rival, "n", TTL).await;

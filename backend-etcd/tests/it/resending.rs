@@ -24,7 +24,7 @@ async fn a_slow_release_is_no_loss_and_hides_none() {
 
     let held = grant(&fixture.backend, "n", TTL).await;
     let late = withhold_reply(&fixture, &key("n"));
-    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", std::time::Duration::ZERO, now());
     fixture.rival().await.force_release(&force).await.expect("forced");
     let released = release(&fixture.backend, &held).await;
     assert!(matches!(released, Released::AlreadyReleased) && late.hits() == 1, "{released:?}");
@@ -38,7 +38,7 @@ async fn a_slow_forced_release_reports_that_it_ended_the_grant() {
     // The note compares the same value, so the rule matches the protobuf of a delete of the key.
     let delete = When::reply_to_request().containing("\x1a\x13\x0a\x11leasehold/lease/n");
     let late = fixture.proxy.once(delete, Action::Hold);
-    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+    let force = ForceRelease::new(name("n"), held.token, "ops", "stuck", std::time::Duration::ZERO, now());
     let released = fixture.backend.force_release(&force).await.expect("forced");
     assert!(matches!(released, Released::Released) && late.hits() == 1, "{released:?}");
 }
@@ -50,7 +50,8 @@ async fn a_resent_release_that_does_not_find_its_kept_record_has_an_unknown_effe
         let held = grant(&fixture.backend, "n", TTL).await;
         // A record without an owner.
         let copies = fixture.proxy.always(When::request().containing("lease 1\n-\n"), Action::Hold);
-        let mut force = ForceRelease::new(name("n"), held.token, "ops", "stuck", now());
+        let mut force =
+            ForceRelease::new(name("n"), held.token, "ops", "stuck", std::time::Duration::ZERO, now());
         let mut release = ReleaseRequest::new(held.claim(), now());
         (force.keep_for, release.keep_for) = (TTL, TTL);
         let releasing = match is_forced {
@@ -106,7 +107,8 @@ async fn a_late_copy_of_an_acquire_undoes_no_forced_release() {
         }
         let late = fixture.proxy.once(When::request().containing(asked.owner.to_hex()), Action::HoldLast);
         let held = granted(&fixture.backend, &asked).await;
-        let mut force = ForceRelease::new(name(text), held.token, "ops", "stuck", now());
+        let mut force =
+            ForceRelease::new(name(text), held.token, "ops", "stuck", std::time::Duration::ZERO, now());
         force.fingerprint = is_single.then(|| held.owner.fingerprint());
         assert!(matches!(rival.force_release(&force).await, Ok(Released::Released)), "{text}");
         assert_eq!(late.hits(), 1, "{text}: the first copy is still under way");

@@ -69,7 +69,8 @@ async fn a_server_with_lower_limits_loses_no_lease_and_its_limit_is_named() {
     assert_eq!((error.kind(), error.effect()), (ErrorKind::ConfigInvalid, Effect::None), "{error}");
     assert!(error.message().contains("--max-request-bytes"), "{error}");
     // Beyond gRPC's own limit, which is 512 KiB above etcd's.
-    let force = ForceRelease::new(name.clone(), token, "me", "x".repeat(600_000), now());
+    let force =
+        ForceRelease::new(name.clone(), token, "me", "x".repeat(600_000), std::time::Duration::ZERO, now());
     let error = backend.force_release(&force).await.expect_err("too large");
     assert!(!error.is_retryable() && error.message().contains("--max-request-bytes"), "{error}");
 }

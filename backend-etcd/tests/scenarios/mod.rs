@@ -182,8 +182,8 @@ pub async fn renewal_after_a_wipe() {
 }
 
 fn force(name: &str, token: Token, keep_for: Duration) -> ForceRelease {
-    let mut request = ForceRelease::new(crate::support::name(name), token, "an operator", "stuck", now());
-    request.keep_for = keep_for;
+    let request =
+        ForceRelease::new(crate::support::name(name), token, "an operator", "stuck", keep_for, now());
     request
 }
 

@@ -158,7 +158,8 @@ async fn tables_without_a_queue_leave_modes_to_the_client() {
     let plain = fixture.rival().await;
     assert_eq!((plain.profile().shared, plain.facets().grants_permits), (Declared::No, false));
     let holder = refusal(&plain, "n", TTL).await.holder.expect("the reader");
-    let force = leasehold_core::ForceRelease::new(name("n"), holder.token, "ops", "stuck", now());
+    let force =
+        leasehold_core::ForceRelease::new(name("n"), holder.token, "ops", "stuck", Duration::ZERO, now());
     plain.facets().admin.expect("an admin facet").force_release(&force).await.expect("answered");
     grant(&plain, "n", TTL).await;
 }

@@ -239,7 +239,7 @@ async fn a_forced_release_ends_one_session() {
     let rival = rival(&fixture).await;
     let (held, other) =
         (grant(&fixture.backend, "n", TTL).await, grant(&fixture.backend, "other", TTL).await);
-    let force = ForceRelease::new(name("n"), held.token, "an operator", "a test", now());
+    let force = ForceRelease::new(name("n"), held.token, "an operator", "a test", Duration::ZERO, now());
     assert!(matches!(rival.force_release(&force).await, Ok(Released::Released)));
     let next =
         until("the session is ended", SOON, async || match attempt(&rival, &request("n", TTL)).await {

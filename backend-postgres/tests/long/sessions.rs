@@ -58,7 +58,8 @@ async fn an_eviction_hits_nobody_else() {
         )
         .await;
         let released = if is_forced {
-            let force = ForceRelease::new(name("n"), held.token, "an operator", "a test", now());
+            let force =
+                ForceRelease::new(name("n"), held.token, "an operator", "a test", Duration::ZERO, now());
             rival.force_release(&force).await.expect("answered")
         } else {
             release(&rival, &held).await

@@ -43,7 +43,14 @@ async fn write_every_kind(world: &World, client: &RecordBackend) -> Box<dyn Wait
 
     release(take("free").await, Duration::ZERO).await;
     release(take("kept").await, KEPT_FOR).await;
-    let forced = ForceRelease::new(take("forced").await.name, token(), "ops", "rack 7", world.clock.now());
+    let forced = ForceRelease::new(
+        take("forced").await.name,
+        token(),
+        "ops",
+        "rack 7",
+        std::time::Duration::ZERO,
+        world.clock.now(),
+    );
     admin.force_release(&forced).await.expect("forced");
     let mut joint = request(world, "joint", HOLDER);
     joint.is_joint = true;

@@ -223,7 +223,14 @@ async fn the_delayed_create_of_an_earlier_attempt_undoes_no_forced_release() {
 
         world.clock.advance(SECOND);
         let admin = operator.facets().admin.expect("offered");
-        let force = ForceRelease::new(name(), grant.token, "ops", "rack 7", world.clock.now());
+        let force = ForceRelease::new(
+            name(),
+            grant.token,
+            "ops",
+            "rack 7",
+            std::time::Duration::ZERO,
+            world.clock.now(),
+        );
         admin.force_release(&force).await.expect("forced");
         assert_eq!(admin.collect_garbage().await.expect("collected"), 1);
         world.store.contents.lock().records.insert("lease/job".to_owned(), delayed);
@@ -301,7 +308,14 @@ async fn readers_that_are_forced_out_one_by_one_learn_why() {
     let (stays, ended) =
         (world.read(&client, TTL).await, [world.read(&client, TTL).await, world.read(&client, TTL).await]);
     for reader in &ended {
-        let mut force = ForceRelease::new(name(), reader.token, "ops", "rack 7", world.clock.now());
+        let mut force = ForceRelease::new(
+            name(),
+            reader.token,
+            "ops",
+            "rack 7",
+            std::time::Duration::ZERO,
+            world.clock.now(),
+        );
         force.fingerprint = Some(reader.owner.fingerprint());
         client.facets().admin.expect("offered").force_release(&force).await.expect("forced");
         assert!(matches!(world.try_renew(&client, &stays).await, RenewAnswer::Renewed { .. }));

@@ -87,7 +87,7 @@ async fn a_forced_release_reaches_the_inbox_of_the_first_waiter() {
     let (_, mut first) = join(&fixture.backend, TTL).await;
     let (_, mut second) = join(&rival, TTL).await;
     first.leave().await;
-    let force = ForceRelease::new(name("n"), held.token, "an operator", "a test", now());
+    let force = ForceRelease::new(name("n"), held.token, "an operator", "a test", Duration::ZERO, now());
     fixture.backend.force_release(&force).await.expect("forced");
     assert!(is_notified(&mut second).await);
 }

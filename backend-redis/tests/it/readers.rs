@@ -66,7 +66,7 @@ async fn readers_end_with_their_record_and_nobody_joins_without_their_list() {
     // A reader that joined would free the name under the others.
     fixture.server.must(["DEL", &key("n", 'r')]);
     assert!(matches!(attempt(backend, &reading("n", TTL)).await, Attempt::Held(_)));
-    let force = ForceRelease::new(name("n"), next.token, "an operator", "a test", now());
+    let force = ForceRelease::new(name("n"), next.token, "an operator", "a test", Duration::ZERO, now());
     assert!(matches!(backend.force_release(&force).await, Ok(Released::Released)));
     grant(backend, "n", TTL).await;
 }

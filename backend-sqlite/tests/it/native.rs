@@ -259,10 +259,16 @@ async fn churned_names_are_collected_and_tokens_never_regress() {
 async fn a_forced_release_compares_the_token_and_tells_why() {
     let fixture = Fixture::new().await;
     let held = grant(&fixture.backend, "n", TTL).await;
-    let wrong = ForceRelease::new(name("n"), token(7), "ops", "stuck", now());
+    let wrong = ForceRelease::new(name("n"), token(7), "ops", "stuck", Duration::ZERO, now());
     assert!(matches!(fixture.backend.force_release(&wrong).await, Ok(Released::NotHeld { by: Some(_) })));
-    let mut right = ForceRelease::new(name("n"), held.token, "ops@host", "job hangs: \"#42\"", now());
-    right.keep_for = Duration::from_millis(200);
+    let mut right = ForceRelease::new(
+        name("n"),
+        held.token,
+        "ops@host",
+        "job hangs: \"#42\"",
+        Duration::from_millis(200),
+        now(),
+    );
     assert!(matches!(fixture.rival().await.force_release(&right).await, Ok(Released::Released)));
     let RenewAnswer::Lost(LostCause::Revoked { by, reason }) = renew(&fixture.backend, &held).await else {
         panic!("not told why")

@@ -28,7 +28,7 @@ async fn a_kept_name_is_freed_by_its_token() {
     let fixture = Fixture::new().await;
     let backend = &fixture.backend;
     let force = async |token| {
-        let request = ForceRelease::new(name("k"), token, "ops", "kept too long", now());
+        let request = ForceRelease::new(name("k"), token, "ops", "kept too long", Duration::ZERO, now());
         backend.force_release(&request).await.expect("an answer")
     };
     for by_floor in [false, true] {
@@ -58,10 +58,10 @@ async fn a_kept_name_is_freed_by_its_token() {
 async fn a_second_forced_release_keeps_the_first_ones_reason() {
     let fixture = Fixture::new().await;
     let held = grant(&fixture.backend, "n", TTL).await;
-    let mut first = ForceRelease::new(name("n"), held.token, "ops", "host is gone", now());
-    first.keep_for = Duration::from_secs(3600);
+    let first =
+        ForceRelease::new(name("n"), held.token, "ops", "host is gone", Duration::from_secs(3600), now());
     assert!(matches!(fixture.backend.force_release(&first).await, Ok(Released::Released)));
-    let second = ForceRelease::new(name("n"), held.token, "boss", "needed now", now());
+    let second = ForceRelease::new(name("n"), held.token, "boss", "needed now", Duration::ZERO, now());
     assert!(matches!(fixture.backend.force_release(&second).await, Ok(Released::Released)));
     let RenewAnswer::Lost(LostCause::Revoked { by, reason }) = renew(&fixture.backend, &held).await else {
         panic!("not told why")

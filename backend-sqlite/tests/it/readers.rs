@@ -43,7 +43,7 @@ async fn served(waiting: tokio::task::JoinHandle<Grant>) -> Grant {
 }
 
 async fn force(backend: &SqliteBackend, grant: &Grant, by: &str) {
-    let mut request = ForceRelease::new(name("n"), grant.token, by, "stuck", now());
+    let mut request = ForceRelease::new(name("n"), grant.token, by, "stuck", Duration::ZERO, now());
     request.fingerprint = Some(grant.owner.fingerprint());
     assert!(matches!(backend.force_release(&request).await, Ok(Released::Released)));
 }

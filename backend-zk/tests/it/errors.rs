@@ -123,8 +123,7 @@ async fn every_node_of_a_deep_root_is_closed_to_strangers() {
     let fenced = owner.backend.facets().fenced.expect("fenced values");
     let _ = fenced.put(&held.name, "key", b"value", held.token).await.expect("written");
     let kept = grant(&owner.backend, "forced", TTL).await;
-    let mut force = ForceRelease::new(kept.name, kept.token, "an operator", "stuck", now());
-    force.keep_for = TTL;
+    let force = ForceRelease::new(kept.name, kept.token, "an operator", "stuck", TTL, now());
     owner.backend.force_release(&force).await.expect("forced");
 
     let insider = Operator::with(server.addr(), Some(&format!("app:{PASSWORD}"))).await;

@@ -93,8 +93,7 @@ async fn a_kept_name_is_freed_by_its_last_token_alone() {
     backend.release(&keeping).await.expect("kept");
     assert_eq!(backend.inspect(&held.name).await.expect("inspected").token_floor, Some(held.token));
     let force = async |token, keep_for| {
-        let mut request = ForceRelease::new(held.name.clone(), token, "me", "stuck", now());
-        request.keep_for = keep_for;
+        let request = ForceRelease::new(held.name.clone(), token, "me", "stuck", keep_for, now());
         backend.force_release(&request).await.expect("answered")
     };
     assert!(matches!(force(token(held.token.get() - 1), Duration::ZERO).await, Released::AlreadyReleased));

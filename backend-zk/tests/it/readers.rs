@@ -37,7 +37,7 @@ async fn shown_tokens(backend: &dyn LeaseBackend) -> Vec<Token> {
 }
 
 async fn force(backend: &dyn LeaseAdmin, token: Token, only: Option<&AcquireRequest>, keep_for: Duration) {
-    let mut forced = ForceRelease::new(name("n"), token, "operator", "test", now());
+    let mut forced = ForceRelease::new(name("n"), token, "operator", "test", Duration::ZERO, now());
     (forced.fingerprint, forced.keep_for) = (only.map(|it| it.owner.fingerprint()), keep_for);
     assert!(matches!(backend.force_release(&forced).await, Ok(Released::Released)));
 }
@@ -143,8 +143,7 @@ async fn readers_are_shown_and_released_by_force_singly_or_together() {
         assert_eq!(seen.waiting, Some(0));
         seen.holders.into_iter().map(|holder| holder.fingerprint).collect::<Vec<_>>()
     };
-    let mut forced = ForceRelease::new(name("n"), readers[0].token, "operator", "test", now());
-    forced.keep_for = TTL;
+    let mut forced = ForceRelease::new(name("n"), readers[0].token, "operator", "test", TTL, now());
     forced.fingerprint = Some(readers[1].owner.fingerprint());
     assert!(matches!(backend.force_release(&forced).await, Ok(Released::Released)));
     assert_eq!(shown().await, [readers[0].owner.fingerprint(), readers[2].owner.fingerprint()]);
@@ -163,7 +162,7 @@ async fn only_a_request_without_a_fingerprint_frees_a_kept_name() {
     let backend = &fixture.backend;
     let reader = granted(backend, &shared()).await;
     force(backend, reader.token, None, TTL).await;
-    let mut late = ForceRelease::new(name("n"), reader.token, "operator", "test", now());
+    let mut late = ForceRelease::new(name("n"), reader.token, "operator", "test", Duration::ZERO, now());
     late.fingerprint = Some(reader.owner.fingerprint());
     assert!(matches!(backend.force_release(&late).await, Ok(Released::AlreadyReleased)));
     assert!(refusal(backend, "n", TTL).await.holder.is_none());

@@ -102,7 +102,8 @@ async fn the_server_restarts_after_the_sessions_of_many_leases_have_ended() {
 async fn a_reason_above_the_request_limit_is_refused() {
     let fixture = Fixture::new().await;
     let held = grant(&fixture.backend, "n", TTL).await;
-    let force = ForceRelease::new(held.name.clone(), held.token, "me", "x".repeat(2 << 20), now());
+    let force =
+        ForceRelease::new(held.name.clone(), held.token, "me", "x".repeat(2 << 20), Duration::ZERO, now());
     let error = fixture.backend.force_release(&force).await.expect_err("too long");
     assert!(
         error.kind() == ErrorKind::ConfigInvalid && error.message().contains("jute.maxbuffer"),

@@ -17,15 +17,7 @@ use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::show::{describe, held, state, who};
 use crate::output::stdout::print;
 
-const FINDS_OUT: &str = "The old holder finds out at its next renewal, and may keep working until then: only a resource that \
-                         checks tokens rejects its writes.";
-
-const OVERLAP: &str = "Warning: the old holder may keep working until its lease would have expired, and then overlaps with the \
-                       next one. Prefer `leasehold revoke --force`, which keeps the name for exactly that long. Here, set \
-                       --keep-for to at least the holder's TTL, unless you know that it has stopped.";
-
 #[derive(Debug, Args)]
-#[command(after_help = OVERLAP)]
 #[command(group = clap::ArgGroup::new("compared").required(true).args(["token", "holder"]))]
 pub(crate) struct ForceReleaseArgs {
     /// Lease name
@@ -43,9 +35,9 @@ pub(crate) struct ForceReleaseArgs {
     /// Requester, reported to the holder [default: user@host]
     #[arg(long, value_name = "TEXT", value_parser = line)]
     by: Option<String>,
-    /// Keep the lease unavailable for this time afterwards; 0 allows an overlap
-    #[arg(long, value_name = "DURATION", value_parser = parse, default_value = "0", allow_hyphen_values = true)]
-    keep_for: Duration,
+    /// Keep the lease unavailable for this time afterwards; 0 frees it at once [default: until it would have expired]
+    #[arg(long, value_name = "DURATION", value_parser = parse, allow_hyphen_values = true)]
+    keep_for: Option<Duration>,
     #[command(flatten)]
     recording: Recording,
 }
@@ -110,7 +102,8 @@ async fn force_release(
         client.force_out(&readers, &by, &args.reason, Duration::ZERO).await?;
         return Ok(ending);
     }
-    let (Released::Released, kept) = client.force_out(&meant, &by, &args.reason, args.keep_for).await? else {
+    let keep_for = keep_for(client, args, &meant).await?;
+    let (Released::Released, kept) = client.force_out(&meant, &by, &args.reason, keep_for).await? else {
         let seen = client.holders(name).await?;
         let now = if seen.holders.is_empty() {
             unheld(&seen, name)
@@ -119,6 +112,7 @@ async fn force_release(
         };
         return print(format!("That holder of {name:?} has left. {now}"));
     };
+    let finds_out = finds_out(kept);
     let kept =
         if kept.is_zero() { String::new() } else { format!("; its lease stays taken for {}", show(kept)) };
     // The name of one reader or permit shows no others.
@@ -126,7 +120,27 @@ async fn force_release(
         if name.slot_of().is_some() { String::new() } else { format!(", and left {}", others.len()) };
     let forced = meant.len();
     *ended = meant;
-    print(format!("Forced {forced} holder(s) of {name:?} out{others}{kept}.\n{FINDS_OUT}\n"))
+    print(format!("Forced {forced} holder(s) of {name:?} out{others}{kept}.\n{finds_out}\n"))
+}
+
+async fn keep_for(
+    client: &LeaseClient,
+    args: &ForceReleaseArgs,
+    holders: &[Holder],
+) -> Result<Duration, Failure> {
+    match args.keep_for {
+        Some(keep_for) => Ok(keep_for),
+        None => Ok(client.default_keep_for(holders).await?),
+    }
+}
+
+fn finds_out(kept: Duration) -> &'static str {
+    match kept {
+        Duration::ZERO => {
+            "The old holder may keep working until it finds out: only a resource that checks tokens rejects its writes."
+        }
+        _ => "The old holder finds out at its next renewal.",
+    }
 }
 
 /// Clears the reservation of the permit that is kept with `--token`. None if the name's own lease may be meant.
@@ -143,20 +157,21 @@ async fn force_kept_permit(
         let rest = kept.iter().filter(|permit| Some(**permit) != but);
         rest.map(|permit| format!("{permit:?}")).collect::<Vec<_>>().join(", ")
     };
+    let keep_for = args.keep_for.unwrap_or_default();
     // A kept lease does not show its token, but the store compares it.
     for &permit in &kept {
-        let mut request = ForceRelease::new(
+        let request = ForceRelease::new(
             permit.clone(),
             token,
             by,
             args.reason.clone(),
+            keep_for,
             leasehold::Clock::now(&leasehold::SystemClock),
         );
-        request.keep_for = args.keep_for;
         if matches!(admin(client)?.force_release(&request).await?, Released::Released) {
             let mut text = format!(
                 "{permit:?} had no holder, and its reservation was cleared; {}.\n",
-                afterwards(args.keep_for)
+                afterwards(keep_for)
             );
             if kept.len() > 1 {
                 text.push_str(&format!("Still kept, with other tokens: {}.\n", listed(Some(permit))));
@@ -215,9 +230,9 @@ async fn force_grant(
             }
         }
     };
+    let keep_for = keep_for(client, args, &Holders::from(inspection.clone()).holders).await?;
     let now = leasehold::Clock::now(&leasehold::SystemClock);
-    let mut request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), now);
-    request.keep_for = args.keep_for;
+    let request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), keep_for, now);
     let stale = |now: String| {
         Failure::new(
             Exit::Lost,
@@ -227,11 +242,14 @@ async fn force_grant(
     match admin.force_release(&request).await? {
         Released::Released => {
             on_ended();
-            let kept = afterwards(args.keep_for);
+            let kept = afterwards(keep_for);
             if inspection.holders.is_empty() {
                 return print(format!("{name:?} had no holder, and its reservation was cleared; {kept}.\n"));
             }
-            print(format!("Ended the grant of {name:?} with token {token}; {kept}.\n{FINDS_OUT}\n"))
+            print(format!(
+                "Ended the grant of {name:?} with token {token}; {kept}.\n{}\n",
+                finds_out(keep_for)
+            ))
         }
         Released::AlreadyReleased => {
             // Some stores give this answer for a name that is kept with another token.

@@ -36,7 +36,7 @@ const EXAMPLES: &[&str] = &[
     "reset-periods --once-per day report",
     "revoke backup --within 5m --reason maintenance",
     "revoke backup --force --within 0 --reason stuck",
-    "force-release backup --token 1796075596524000 --keep-for 30s --reason crashed",
+    "force-release backup --token 1796075596524000 --reason stuck",
     "init --store postgres://admin@db/app --print --role app",
     "doctor --store postgres://app@db/app",
     "conformance --store redis://cache --filter mutex/",

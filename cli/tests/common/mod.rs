@@ -158,11 +158,11 @@ impl Bench {
         field(&ran.stdout, "token").unwrap_or_else(|| panic!("{name} is held: {ran:?}"))
     }
 
-    /// Ends the grant of whoever holds `name`.
+    /// Ends the grant of whoever holds `name`, and frees the name at once.
     #[track_caller]
     pub fn force_release(&self, name: &str) {
         let token = self.token(name);
-        let ran = self.ran(&["force-release", name, "--token", &token, "--reason", "test"]);
+        let ran = self.ran(&["force-release", name, "--token", &token, "--keep-for=0", "--reason", "test"]);
         assert_eq!(ran.code, 0, "{ran:?}");
     }
 

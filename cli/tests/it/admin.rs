@@ -408,7 +408,7 @@ fn a_loss_that_only_the_release_finds_is_told_all_the_same() {
     bench.written("begun");
     let inspected = bench.ran(&["inspect", "j", "-o", "json"]);
     let token = common::field(&inspected.stdout, "token").expect("held");
-    let forced = bench.ran(&["force-release", "j", "--token", &token, "--reason", "test"]);
+    let forced = bench.ran(&["force-release", "j", "--token", &token, "--keep-for=0", "--reason", "test"]);
     assert_eq!(forced.code, 0, "{forced:?}");
     // The danger: another command runs and ends, and all its own way.
     assert_eq!(bench.ran(&["run", "-n", "j", "--", "true"]).code, 0);

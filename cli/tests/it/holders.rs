@@ -144,6 +144,30 @@ fn forcing_all_readers_out_by_their_token_keeps_the_name() {
 }
 
 #[test]
+fn a_forced_release_keeps_the_name_until_the_old_lease_would_have_expired() {
+    for (mode, rival) in [("-x", "-x"), ("--shared", "-x"), ("--limit=1", "--limit=1")] {
+        for by_token in [true, false] {
+            let bench = Bench::new();
+            let (_run, fingerprint) = hold(&bench, "a", &[mode, "--ttl=630s"], "");
+            let seen = json(&bench, &["inspect", "j"]);
+            let token = seen["held_by"][0]["token"].as_str().expect("a token");
+            let force =
+                |whom: [&str; 2]| bench.ran(&["force-release", "j", whom[0], whom[1], "--reason=test"]);
+            let next = || bench.ran(&["run", "-n", rival, "j", "true"]).code;
+            let forced = force(if by_token { ["--token", token] } else { ["--holder", &fingerprint] });
+            assert!(forced.code == 0 && forced.stdout.contains("stays taken for 10m"), "{mode}: {forced:?}");
+            assert_eq!(next(), 75, "{mode}: the old job is still running");
+            assert_eq!(
+                [force(["--token", token]).code, next()],
+                [0, 0],
+                "{mode}: a kept name is freed at once"
+            );
+            stop(&bench);
+        }
+    }
+}
+
+#[test]
 fn revoke_frees_a_group_whose_readers_have_died() {
     let bench = Bench::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");

@@ -116,10 +116,3 @@ fn a_forced_freeze_can_still_be_lifted() {
     paste(&bench, first(&forced.stdout));
     bench.assert_free("j");
 }
-
-#[test]
-fn the_help_of_force_release_warns_and_its_example_keeps_the_name() {
-    let help = Bench::new().ran(&["force-release", "--help"]).stdout;
-    assert!(help.contains("overlaps") && help.contains("revoke --force"), "{help}");
-    assert!(first(help.split_once("Examples:").expect("an example").1).contains("--keep-for"), "{help}");
-}

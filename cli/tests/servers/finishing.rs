@@ -205,7 +205,14 @@ fn a_crash_between_the_record_and_the_logs_deletion_costs_the_next_period_no_ste
         });
         drop(first);
         scene.server.must(["ACL", "SETUSER", "default", "+hkeys"]);
-        let force = ["force-release", "j", "--token", &scene.bench.written("token"), "--reason", "crashed"];
+        let force = [
+            "force-release",
+            "j",
+            "--token",
+            &scene.bench.written("token"),
+            "--keep-for=0",
+            "--reason=crashed",
+        ];
         scene.exits_with(0, "freed", scene.start("freed", &force));
         scene.exits_with(0, "next", scene.start("next", &job(periods[1])));
         assert_eq!(scene.bench.scratch.read("mailed").lines().count(), 2, "{option}");

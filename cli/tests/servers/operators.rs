@@ -18,6 +18,19 @@ fn check(bench: &Bench, url: &str) {
         let revoked = ran(&["revoke", name, "--reason", "test"]);
         assert!(revoked.code == 0 && revoked.stdout.contains("stays taken for"), "{revoked:?}");
     }
+    for (name, mode, rival) in [("a", "-x", "-x"), ("b", "--shared", "-x"), ("c", "--limit=1", "--limit=1")] {
+        // The job forces its own lease out, so it is still running when the rival tries.
+        let job = format!(
+            "$0 --store \"$1\" force-release {name} --holder $LEASEHOLD_OWNER --reason test
+            env -u LEASEHOLD_RUNS $0 --store \"$1\" run -n {rival} {name} true; echo rival $?"
+        );
+        let program = env!("CARGO_BIN_EXE_leasehold");
+        let forced = ran(&["run", mode, "--on-lost=warn", name, "sh", "-c", &job, program, url]);
+        assert!(
+            forced.stdout.contains("stays taken for") && forced.stdout.contains("rival 75"),
+            "{forced:?}"
+        );
+    }
     let doctor = ran(&["doctor", "--json"]);
     assert!(
         doctor.code < 2 && field(&doctor.stdout, "rounds").is_some_and(|rounds| rounds != "0"),

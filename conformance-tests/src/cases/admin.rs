@@ -12,7 +12,7 @@ const BY: &str = "an operator";
 const REASON: &str = "the host is gone (\"rack 7\")";
 
 fn force(bench: &Bench, name: &leasehold_core::LeaseName, token: Token) -> ForceRelease {
-    ForceRelease::new(name.clone(), token, BY, REASON, bench.now())
+    ForceRelease::new(name.clone(), token, BY, REASON, Duration::ZERO, bench.now())
 }
 
 /// A forced release with the wrong token leaves the grant unchanged and returns `NotHeld`.

@@ -146,9 +146,14 @@ async fn endings(bench: &Bench, is_forced: bool) -> Result<(), Failed> {
         let admin = if is_forced { Some(client.admin_to_stall()?) } else { None };
         let call = async {
             if let Some(admin) = admin {
-                let mut request =
-                    ForceRelease::new(name.clone(), grant.token, "the suite", "a test", bench.now());
-                request.keep_for = keep_for;
+                let request = ForceRelease::new(
+                    name.clone(),
+                    grant.token,
+                    "the suite",
+                    "a test",
+                    keep_for,
+                    bench.now(),
+                );
                 return admin.force_release(&request).await;
             }
             let mut request = ReleaseRequest::new(grant.claim(), bench.now());

@@ -48,8 +48,14 @@ pub(crate) async fn step_back_after_an_expiry_repeats_no_token(bench: Bench) -> 
 pub(crate) async fn step_back_after_a_forced_release_repeats_no_token(bench: Bench) -> Result<(), Failed> {
     let a = bench.node().await?;
     let end = async |grant: &Grant| {
-        let request =
-            ForceRelease::new(grant.name.clone(), grant.token, "an operator", "a test", bench.now());
+        let request = ForceRelease::new(
+            grant.name.clone(),
+            grant.token,
+            "an operator",
+            "a test",
+            Duration::ZERO,
+            bench.now(),
+        );
         take!(a.admin()?.force_release(&request).await?, Released::Released => (), "expected `Released` from the forced release, got");
         Ok(())
     };

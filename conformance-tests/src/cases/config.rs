@@ -149,8 +149,7 @@ pub(crate) async fn keep_for_is_kept_or_refused(bench: Bench) -> Result<(), Fail
     refused_before_io(&error, ErrorKind::Unsupported)?;
     if let Some(admin) = a.store_admin() {
         let (by, reason) = ("an operator", "a test");
-        let mut forced = ForceRelease::new(name.clone(), grant.token, by, reason, bench.now());
-        forced.keep_for = a.long_ttl();
+        let forced = ForceRelease::new(name.clone(), grant.token, by, reason, a.long_ttl(), bench.now());
         let error = take!(admin.force_release(&forced).await, Err(error) => error, "expected `Unsupported` for a capability that the profile does not declare, got");
         refused_before_io(&error, ErrorKind::Unsupported)?;
     }

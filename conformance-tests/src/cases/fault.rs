@@ -581,6 +581,7 @@ pub(crate) async fn loss_has_the_cause_that_the_store_gave(bench: Bench) -> Resu
             token,
             "an operator",
             "a test",
+            Duration::ZERO,
             bench.now(),
         ))
         .await?;

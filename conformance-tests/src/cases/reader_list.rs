@@ -178,8 +178,14 @@ pub(crate) async fn forced_release_ends_the_named_reader(bench: Bench) -> Result
     let (a, b) = bench.pair().await?;
     let name = bench.name();
     let force = async |grant: &Grant, is_named: bool, keep_for: Duration| {
-        let mut request =
-            ForceRelease::new(name.clone(), grant.token, "an operator", "stuck", b.context().now());
+        let mut request = ForceRelease::new(
+            name.clone(),
+            grant.token,
+            "an operator",
+            "stuck",
+            Duration::ZERO,
+            b.context().now(),
+        );
         (request.fingerprint, request.keep_for) = (is_named.then(|| grant.owner.fingerprint()), keep_for);
         Ok::<_, Failed>(matches!(b.admin()?.force_release(&request).await?, Released::Released))
     };
@@ -230,7 +236,14 @@ pub(crate) async fn forced_reader_keeps_writers_out(bench: Bench) -> Result<(), 
         shows(&b.store_inspect(name).await?, &[])?;
         let seen = b.refused(name, b.ttl()).await?;
         check!(seen.holder.is_none(), "expected a refusal without a holder, got {seen:?}");
-        let request = ForceRelease::new(name.clone(), grant.token, "an operator", "gone", b.context().now());
+        let request = ForceRelease::new(
+            name.clone(),
+            grant.token,
+            "an operator",
+            "gone",
+            Duration::ZERO,
+            b.context().now(),
+        );
         take!(b.admin()?.force_release(&request).await?, Released::Released => (), "expected the kept name to be released, got");
         check!(b.is_free(name).await?.is_some(), "expected a free name after that, but it is taken");
         Ok::<_, Failed>(())
@@ -255,8 +268,14 @@ pub(crate) async fn forced_reader_keeps_writers_out(bench: Bench) -> Result<(), 
     force(&second, Duration::ZERO).await?;
     if b.profile().reader_keep_for == Declared::Yes {
         // Its request is repeated, as after a lost reply.
-        let mut again =
-            ForceRelease::new(name.clone(), second.token, "an operator", "stuck", b.context().now());
+        let mut again = ForceRelease::new(
+            name.clone(),
+            second.token,
+            "an operator",
+            "stuck",
+            Duration::ZERO,
+            b.context().now(),
+        );
         again.fingerprint = Some(second.owner.fingerprint());
         b.admin()?.force_release(&again).await?;
     }

@@ -259,3 +259,31 @@ pub(crate) async fn misjudged_holder_harms_nothing(bench: Bench) -> Result<(), F
     next.release().await?;
     Ok(())
 }
+
+/// A forced release keeps the name for as long as the old holder may rely on its lease, whatever kind of lock it has.
+pub(crate) async fn forced_release_outlasts_the_old_lease(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    for mode in [HoldMode::Exclusive, HoldMode::Permit, HoldMode::Shared] {
+        let name = bench.name();
+        let (old, rival) = match mode {
+            HoldMode::Exclusive => (lock(&a, &name), lock(&b, &name)),
+            _ if b.fenced().is_err() => continue,
+            HoldMode::Permit => (lock(&a, &name).limit(1), lock(&b, &name).limit(1)),
+            _ if !has_readers(&a) => continue,
+            _ => (lock(&a, &name).shared(), lock(&b, &name)),
+        };
+        let old = old.ttl(a.long_ttl()).acquire().await?;
+        let (holders, valid_until) = (b.client.holders(&name).await?.holders, old.valid_until());
+        old.check()?;
+        let (forced, kept) = b.client.force_release(&holders, BY, REASON).await?;
+        check!(matches!(forced, Released::Released), "expected `Released` for {old:?}, got {forced:?}");
+        let left = valid_until.map_or(Duration::ZERO, |until| until.since(bench.now()));
+        check!(kept >= left, "expected the name of {old:?} to be kept for at least {left:?}, got {kept:?}");
+        let early = answered(bench.flowing(rival.try_acquire()).await)?;
+        check!(
+            matches!(early, Err(Error::Held { .. })) || Some(bench.now()) >= valid_until,
+            "expected `Held` until the deadline of {old:?}, got {early:?}"
+        );
+    }
+    Ok(())
+}

@@ -103,9 +103,8 @@ impl Pair<'_> {
         self.is_taken(&grant.name, end, "kept by a release").await?;
         let Some(admin) = holder.store_admin() else { return Ok(()) };
         let grant = holder.grant(&bench.name(), keep_for).await?;
-        let mut request =
-            ForceRelease::new(grant.name.clone(), grant.token, "the suite", "a test", bench.now());
-        request.keep_for = keep_for;
+        let request =
+            ForceRelease::new(grant.name.clone(), grant.token, "the suite", "a test", keep_for, bench.now());
         admin.force_release(&request).await?;
         self.is_taken(&grant.name, request.sent_at + keep_for, "kept by a forced release").await
     }

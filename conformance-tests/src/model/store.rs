@@ -364,8 +364,14 @@ impl<'a> Store<'a> {
         let held = holder.and_then(|holder| self.owners[holder].1);
         let other = Token::new(self.floors[name].map_or(1, Token::get) + 1)?;
         let token = held.filter(|_| right).unwrap_or(other);
-        let request =
-            ForceRelease::new(self.names[name].clone(), token, "a model", "a sequence", self.bench.now());
+        let request = ForceRelease::new(
+            self.names[name].clone(),
+            token,
+            "a model",
+            "a sequence",
+            Duration::ZERO,
+            self.bench.now(),
+        );
         let answer = self.nodes[node].admin()?.force_release(&request).await?;
         match (answer, holder) {
             (Released::Released, Some(_)) if right => Ok(()),

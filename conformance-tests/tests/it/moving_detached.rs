@@ -152,9 +152,8 @@ async fn a_coordinator_that_stalls_neither_loses_one_nor_revives_one() {
                 fleet.moving().release_detached("job", token).await.expect("it is held");
             }
             if meanwhile == ForcedRelease {
-                let mut request =
-                    ForceRelease::new(name("job"), token, "ops", "", fleet.stores.context.now());
-                request.keep_for = DAY;
+                let request =
+                    ForceRelease::new(name("job"), token, "ops", "", DAY, fleet.stores.context.now());
                 fleet.stores.client().force_release(&request).await.expect("answered");
             }
             frozen.await;

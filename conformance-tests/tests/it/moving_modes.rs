@@ -111,9 +111,14 @@ async fn a_reader_of_the_target_alone_is_forced_out_while_the_source_keeps_the_n
     let stranger = fleet.read_in(&fleet.stores.source).await;
     fleet.stores.seal().await;
     let held = fleet.read_for(TTL).await;
-    let mut request =
-        ForceRelease::new(name("job"), stranger.token(), "operator", "a test", fleet.stores.context.now());
-    request.keep_for = TTL;
+    let request = ForceRelease::new(
+        name("job"),
+        stranger.token(),
+        "operator",
+        "a test",
+        TTL,
+        fleet.stores.context.now(),
+    );
     assert!(matches!(fleet.stores.source.force_release(&request).await, Ok(Released::Released)));
     force(&fleet, &held, Duration::ZERO).await;
     assert_eq!(fleet.readers_in(fleet.stores.target.clone()).await, 0);

@@ -315,8 +315,14 @@ async fn a_forced_release_of_the_readers_frees_the_name_in_both_stores() {
         let (held, other) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
         fleet.step(FINISH, Stage::Both, &held).await;
         fleet.renew(&other).await;
-        let force =
-            ForceRelease::new(name("job"), held.token, "operator", "stuck", fleet.stores.context.now());
+        let force = ForceRelease::new(
+            name("job"),
+            held.token,
+            "operator",
+            "stuck",
+            std::time::Duration::ZERO,
+            fleet.stores.context.now(),
+        );
         assert!(matches!(fleet.client.force_release(&force).await, Ok(Released::Released)));
         assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
     }

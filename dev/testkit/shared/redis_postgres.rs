@@ -229,7 +229,7 @@ pub(crate) async fn kept_name(fixture: &Fixture, while_kept: impl AsyncFnOnce(&G
     while_kept(&held).await;
     let floor = fixture.backend.inspect(&name("n")).await.expect("inspect").token_floor.expect("a floor");
     assert_eq!(floor, held.token);
-    let force = |token| ForceRelease::new(name("n"), token, "an operator", "a test", now());
+    let force = |token| ForceRelease::new(name("n"), token, "an operator", "a test", Duration::ZERO, now());
     let wrong = fixture.backend.force_release(&force(token(7))).await.expect("answered");
     assert!(matches!(wrong, Released::NotHeld { by: None }), "{wrong:?}");
     let right = fixture.backend.force_release(&force(floor)).await.expect("answered");

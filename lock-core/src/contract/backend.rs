@@ -388,25 +388,18 @@ pub struct ForceRelease {
 }
 
 impl ForceRelease {
-    /// A forced release that frees the name at once.
+    /// A forced release that keeps the name for `keep_for`.
+    /// [`LeaseClient::force_release`](crate::LeaseClient::force_release) works out the time that prevents an overlap.
     pub fn new(
         name: LeaseName,
         token: Token,
         by: impl Into<String>,
         reason: impl Into<String>,
+        keep_for: Duration,
         sent_at: crate::BootTime,
     ) -> Self {
         let (by, reason) = (by.into(), reason.into());
-        ForceRelease {
-            name,
-            token,
-            fingerprint: None,
-            keep_for: Duration::ZERO,
-            by,
-            reason,
-            needs_note: true,
-            sent_at,
-        }
+        ForceRelease { name, token, fingerprint: None, keep_for, by, reason, needs_note: true, sent_at }
     }
 }
 

@@ -281,7 +281,7 @@ mod tests {
             let request = ForceRelease {
                 fingerprint,
                 keep_for,
-                ..ForceRelease::new(name, token, "an operator", "stuck", now)
+                ..ForceRelease::new(name, token, "an operator", "stuck", Duration::ZERO, now)
             };
             ReaderList::default().force_release(Some(kept.clone()), &request, now).1
         };

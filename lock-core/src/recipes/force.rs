@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::holders::granted;
+use crate::contract::movable::migrating_reader;
 use crate::kit::names::Names;
 use crate::kit::readers::{Group, Roster};
 use crate::{
     BackendError, Contention, Declared, Effect, ErrorKind, ForceRelease, HoldMode, Holder, HolderView,
-    Holders, LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
+    Holders, Inspection, LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
 };
 
 const OP: &str = "force_release";
@@ -31,6 +32,72 @@ pub(crate) struct Force<'a> {
 }
 
 impl LeaseClient {
+    /// Ends the grants of [`holders`](LeaseClient::holders), and keeps their names until the old leases would have expired.
+    /// A holder learns of the loss only at its next renewal, so an earlier grant would run concurrently with it.
+    /// [Detached leases](crate::Lock::acquire_detached) are freed at once. Returns what [`LeaseClient::force_out`] returns.
+    ///
+    /// # Errors
+    /// As [`LeaseClient::force_out`]. A retry does not shorten the time for which a name is kept.
+    ///
+    /// # Cancel safety
+    /// As [`LeaseClient::force_out`].
+    pub async fn force_release(
+        &self,
+        holders: &[Holder],
+        by: &str,
+        reason: &str,
+    ) -> Result<(Released, Duration), BackendError> {
+        self.force_out(holders, by, reason, self.default_keep_for(holders).await?).await
+    }
+
+    /// How long [`LeaseClient::force_release`] would keep the names of `holders`.
+    ///
+    /// # Errors
+    /// The backend's error, or a timeout. Nothing changed.
+    ///
+    /// # Cancel safety
+    /// Dropping the future has no side effects.
+    pub async fn default_keep_for(&self, holders: &[Holder]) -> Result<Duration, BackendError> {
+        let running: Vec<_> = holders.iter().filter(|it| !it.view.info.is_detached()).cloned().collect();
+        self.until_expiry(&running).await
+    }
+
+    /// How long until the last grant of `holders` would expire. Zero on a store that cannot keep a released name.
+    pub(super) async fn until_expiry(&self, holders: &[Holder]) -> Result<Duration, BackendError> {
+        let profile = self.profile();
+        if holders.is_empty() || profile.keep_for == Declared::No {
+            return Ok(Duration::ZERO);
+        }
+        let is_meant = |view: &&HolderView| {
+            let fingerprint = migrating_reader(view).unwrap_or(&view.fingerprint);
+            !view.is_shared || holders.iter().any(|it| !it.is_reader() || it.view.fingerprint == fingerprint)
+        };
+        let left = |seen: &Inspection| {
+            let own = seen.holders.iter().filter(is_meant).filter_map(|view| view.remaining).max();
+            // The name may also be kept for a holder that was forced out earlier, which must not be cut short.
+            let ends_all = seen.holders.iter().all(|view| is_meant(&view));
+            if ends_all { own.max(seen.free_in) } else { own.or(seen.free_in) }
+        };
+        let is_affected = |seen: &&Inspection| {
+            seen.holders.is_empty() || holders.iter().any(|it| it.is_among(std::slice::from_ref(*seen)))
+        };
+        let remaining = self.leases_of(holders).await?.iter().filter(is_affected).filter_map(left).max();
+        Ok(remaining.unwrap_or_default().saturating_add(profile.ttl_granularity).min(profile.ttl_max))
+    }
+
+    /// The current state of the leases of `holders`.
+    pub(super) async fn leases_of(&self, holders: &[Holder]) -> Result<Vec<Inspection>, BackendError> {
+        let grants = holders.iter().flat_map(|holder| &holder.grants);
+        let mut names: Vec<LeaseName> = grants.map(|(lease, _)| lease.clone()).collect();
+        names.dedup();
+        let mut leases = match &names[..] {
+            [name] => vec![self.inspect(name).await?],
+            names => self.inspect_many(names).await?,
+        };
+        leases.extend(self.moving_readers(holders).await?.into_iter().flat_map(|seen| seen.leases));
+        Ok(leases)
+    }
+
     /// Ends the grants of `holders`, and no other. Returns [`Released::Released`] if any of them still held, and how
     /// long their leases stay unavailable: `keep_for`, but for a reader beside others at most their TTL in a group, and zero on
     /// a store whose shared mode lacks [`reader_keep_for`](crate::Profile::reader_keep_for).
@@ -124,8 +191,8 @@ impl Force<'_> {
         let admin =
             self.client.backend().facets().admin.ok_or_else(|| self.client.unsupported(OP, message))?;
         let mut request =
-            ForceRelease::new(lease.clone(), view.token, self.by, self.reason, self.client.now());
-        (request.keep_for, request.fingerprint) = (keep_for, is_one.then(|| view.fingerprint.clone()));
+            ForceRelease::new(lease.clone(), view.token, self.by, self.reason, keep_for, self.client.now());
+        request.fingerprint = is_one.then(|| view.fingerprint.clone());
         self.client.bounded(OP, Effect::Unknown, admin.force_release(&request)).await
     }
 

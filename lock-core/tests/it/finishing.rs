@@ -313,8 +313,14 @@ async fn a_waiter_awaits_the_record_although_the_grant_ended_before_its_reported
         assert!(world.client.inspect_str("job").await.is_err());
         sleep(S(1)).await;
         world.fail_for(Duration::ZERO, ErrorKind::Unavailable);
-        let end =
-            ForceRelease::new(held.name().clone(), held.token(), "test", "test", world.away.context.now());
+        let end = ForceRelease::new(
+            held.name().clone(),
+            held.token(),
+            "test",
+            "test",
+            Duration::ZERO,
+            world.away.context.now(),
+        );
         world.witness.backend().facets().admin.expect("admin").force_release(&end).await?;
         sleep(S(2)).await;
         former.mark_done(&held).await

@@ -88,6 +88,64 @@ async fn a_slot_is_kept_for_the_groups_ttl_and_the_name_for_the_whole_time() -> 
 }
 
 #[tokio::test]
+async fn a_forced_release_keeps_the_name_for_the_rest_of_the_ttl_also_when_it_is_repeated()
+-> Result<(), Error> {
+    for store in both_ways(manual) {
+        let client = store.client();
+        let (writer, permit) = (client.lock("w"), client.lock("p").limit(1));
+        let kinds = [
+            ("w", writer.clone(), writer),
+            ("r", client.lock("r").shared(), client.lock("r")),
+            ("p", permit.clone(), permit),
+        ];
+        for (given, lock, rival) in kinds {
+            let _old = lock.ttl(S * 60).acquire().await?;
+            let holders = client.holders(&name(given)).await?.holders;
+            let (released, kept) = client.force_release(&holders, "alice", "test").await?;
+            assert!(
+                matches!(released, Released::Released) && (S * 60..S * 61).contains(&kept),
+                "{given}: {kept:?}"
+            );
+            client.force_release(&holders, "alice", "test").await?;
+            store.pass(S * 59).await;
+            assert!(rival.try_acquire().await.unwrap_err().is_held(), "{given}");
+            store.pass(S * 2).await;
+            rival.try_acquire().await?.release().await?;
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_forced_reader_keeps_the_name_for_its_own_ttl_and_shortens_no_other() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.client();
+    for (given, order) in [("short first", [30, 600]), ("long first", [600, 30])] {
+        let read = async |ttl: u32| client.lock(given).shared().ttl(S * ttl).acquire().await;
+        let readers = [read(order[0]).await?, read(order[1]).await?];
+        let mut kept = Vec::new();
+        for reader in &readers {
+            let mut holders = client.holders(&name(given)).await?.holders;
+            holders.retain(|holder| holder.view.fingerprint == reader.fingerprint());
+            kept.push(client.force_release(&holders, "alice", "test").await?.1.as_secs());
+        }
+        assert_eq!(kept, [u64::from(order[0]), 600], "{given}");
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_forced_release_frees_a_detached_lease_at_once() -> Result<(), Error> {
+    let store = TestStore::new()?;
+    let client = store.client();
+    client.lock("n").acquire_detached(S * 3600).await?;
+    let holders = client.holders(&name("n")).await?.holders;
+    assert_eq!(client.force_release(&holders, "alice", "test").await?.1, Duration::ZERO);
+    client.lock("n").try_acquire().await?.release().await?;
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_group_is_ended_only_under_the_closing_lease() -> Result<(), Error> {
     let watchdog = Watchdog::start()?;
     let client = LeaseClient::new(exclusive_only(&watchdog), &watchdog);

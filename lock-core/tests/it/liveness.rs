@@ -166,7 +166,14 @@ async fn a_force_released_reader_reports_the_loss_before_its_next_renewal() -> R
         for _ in 0..readers {
             leases.push(client.lock("n").shared().acquire().await?);
         }
-        let forced = ForceRelease::new(name("n"), leases[0].token(), "operator", "test", store.clock().now());
+        let forced = ForceRelease::new(
+            name("n"),
+            leases[0].token(),
+            "operator",
+            "test",
+            Duration::ZERO,
+            store.clock().now(),
+        );
         client.backend().facets().admin.expect("admin").force_release(&forced).await?;
         granted(client.try_acquire(&name("n"), &Settings::new()).await?).complete().await?;
         for lease in leases {
@@ -308,7 +315,14 @@ async fn a_period_is_not_recorded_after_a_forced_release() -> Result<(), Error> 
     let store = TestStore::new()?;
     let (client, job) = (store.client(), store.client().lock("n").once_for("key"));
     let forced_out = job.run(async |lease| {
-        let forced = ForceRelease::new(name("n"), lease.token(), "operator", "test", store.clock().now());
+        let forced = ForceRelease::new(
+            name("n"),
+            lease.token(),
+            "operator",
+            "test",
+            Duration::ZERO,
+            store.clock().now(),
+        );
         client.backend().facets().admin.expect("admin").force_release(&forced).await?;
         Ok::<_, Error>(())
     });

@@ -131,7 +131,14 @@ async fn a_forced_release_reaches_every_reader_and_spares_the_next_group() -> Re
     for store in both_ways(manual) {
         let (client, reader) = (store.client(), store.client().lock("n").shared());
         let old = [reader.acquire().await?, reader.acquire().await?];
-        let forced = ForceRelease::new(name("n"), old[0].token(), "operator", "test", store.clock().now());
+        let forced = ForceRelease::new(
+            name("n"),
+            old[0].token(),
+            "operator",
+            "test",
+            Duration::ZERO,
+            store.clock().now(),
+        );
         client.backend().facets().admin.expect("admin").force_release(&forced).await?;
         let new = reader.acquire().await?;
         assert!(new.token() > old[0].token());

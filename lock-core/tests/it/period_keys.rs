@@ -244,7 +244,8 @@ async fn a_holder_that_stalls_at_any_call_of_a_split_loses_no_key() -> Result<()
             Ok::<_, Error>(listed(&client).await?.into_iter().take(count).eq((0..count).map(large)))
         };
         assert!(has_first(290).await?, "after {calls} calls");
-        let request = ForceRelease::new(name("n"), former.token(), "test", "test", store.clock().now());
+        let request =
+            ForceRelease::new(name("n"), former.token(), "test", "test", Duration::ZERO, store.clock().now());
         client.backend().facets().admin.expect("admin").force_release(&request).await?;
         assert!(runs(store.rival()?.lock("n").once_for(large(290))).await?);
         assert!(writing.await.is_err());

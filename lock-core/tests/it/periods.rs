@@ -182,7 +182,8 @@ async fn a_reset_forgets_one_schedule_or_all_and_fences_out_former_holders() -> 
 
     let former = lock.acquire().await?;
     assert!(lock.reset_periods(None).await.is_err_and(|error| error.is_held()));
-    let request = ForceRelease::new(name("n"), former.token(), "test", "test", store.clock().now());
+    let request =
+        ForceRelease::new(name("n"), former.token(), "test", "test", Duration::ZERO, store.clock().now());
     client.backend().facets().admin.expect("admin").force_release(&request).await?;
     assert_eq!(lock.reset_periods(None).await?.len(), 4);
     assert!(matches!(jobs[0].mark_done(&former).await, Err(Error::Other(error)) if error.is::<Stale>()));

@@ -81,7 +81,14 @@ async fn a_repeated_call_succeeds_only_once_the_first_try_is_flushed() {
             admin.raise_floor(None, held.token).await.is_ok(),
             client.release(&ReleaseRequest::new(held.claim(), held.anchor)).await.is_ok(),
             admin
-                .force_release(&ForceRelease::new(name(), held.token, "ops", "stuck", held.anchor))
+                .force_release(&ForceRelease::new(
+                    name(),
+                    held.token,
+                    "ops",
+                    "stuck",
+                    std::time::Duration::ZERO,
+                    held.anchor,
+                ))
                 .await
                 .is_ok(),
         ]
@@ -109,7 +116,16 @@ async fn an_answer_that_no_earlier_try_can_have_caused_needs_no_flush() {
     client.release(&ReleaseRequest::new(later.claim(), later.anchor)).await.expect("released");
     assert_ne!(later.token, former.token);
     let force = async |name: LeaseName| {
-        admin.force_release(&ForceRelease::new(name, former.token, "ops", "stuck", former.anchor)).await
+        admin
+            .force_release(&ForceRelease::new(
+                name,
+                former.token,
+                "ops",
+                "stuck",
+                std::time::Duration::ZERO,
+                former.anchor,
+            ))
+            .await
     };
     let values = fenced.conditional().expect("offered");
 

@@ -229,8 +229,14 @@ impl<'a> Store<'a> {
 
     async fn force(&self, hold: Hold, fingerprint: Option<String>, keep: bool) -> Result<(), Failed> {
         let (node, name) = (self.node(hold.owner + 1), self.name_of(hold.permit).clone());
-        let mut request =
-            ForceRelease::new(name, self.tokens[&hold], "a model", "a sequence", self.bench.now());
+        let mut request = ForceRelease::new(
+            name,
+            self.tokens[&hold],
+            "a model",
+            "a sequence",
+            Duration::ZERO,
+            self.bench.now(),
+        );
         request.fingerprint = fingerprint;
         request.keep_for = if keep { node.long_ttl() } else { Duration::ZERO };
         let answer = self.bench.flowing(node.admin()?.force_release(&request)).await?;

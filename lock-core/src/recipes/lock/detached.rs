@@ -158,7 +158,14 @@ impl LeaseClient {
         // The lease has lasted until now. If the store no longer finds it, an earlier try may have ended it.
         loop {
             // A store that the lease has migrated to knows it by a token of its own.
-            let request = ForceRelease::new(name.clone(), holder.token, "its holder", "released", self.now());
+            let request = ForceRelease::new(
+                name.clone(),
+                holder.token,
+                "its holder",
+                "released",
+                Duration::ZERO,
+                self.now(),
+            );
             let request = ForceRelease { needs_note: false, ..request };
             match self.bounded("release", Effect::Unknown, admin.force_release(&request)).await {
                 Ok(_) => break,

@@ -7,8 +7,8 @@ use crate::recipes::force::Force;
 use crate::recipes::holders::granted;
 use crate::recipes::reader_notes::ReaderNotes;
 use crate::{
-    BackendError, BootTime, Declared, Effect, Fenced, HoldMode, Holder, HolderView, Holders, Inspection,
-    LeaseClient, LeaseName, OwnerId, Released, Token,
+    BackendError, BootTime, Effect, Fenced, HoldMode, Holder, HolderView, Holders, LeaseClient, LeaseName,
+    OwnerId, Released, Token,
 };
 
 /// A requester polls after a twentieth of the grace period, within these bounds.
@@ -169,7 +169,7 @@ impl PendingRevoke {
             let request = if holder.is_writer() { &exclusive } else { &request };
             let put = notes.put(&holder.lease, REQUEST, request.as_bytes(), token);
             if let Fenced::Stale(stale) = client.bounded("revoke", Effect::Unknown, put).await?
-                && holder.is_among(&self.leases().await?)
+                && holder.is_among(&self.client.leases_of(&self.holders).await?)
             {
                 told = Err(stale.into());
             }
@@ -200,21 +200,6 @@ impl PendingRevoke {
         Ok(oldest.filter(|_| are_all_asked))
     }
 
-    /// The current state of the holders' leases.
-    async fn leases(&self) -> Result<Vec<Inspection>, BackendError> {
-        let grants = self.holders.iter().flat_map(|holder| &holder.grants);
-        let mut names: Vec<LeaseName> = grants.map(|(lease, _)| lease.clone()).collect();
-        names.dedup();
-        let mut leases = match &names[..] {
-            [name] => vec![self.client.inspect(name).await?],
-            names => self.client.inspect_many(names).await?,
-        };
-        leases.extend(
-            self.client.moving_readers(&self.holders).await?.into_iter().flat_map(|seen| seen.leases),
-        );
-        Ok(leases)
-    }
-
     /// The holders that have not left.
     ///
     /// # Errors
@@ -223,7 +208,7 @@ impl PendingRevoke {
     /// # Cancel safety
     /// Dropping the future has no side effects.
     pub async fn remaining(&self) -> Result<Vec<&Holder>, BackendError> {
-        let leases = self.leases().await?;
+        let leases = self.client.leases_of(&self.holders).await?;
         Ok(self.holders.iter().filter(|holder| holder.is_among(&leases)).collect())
     }
 
@@ -297,20 +282,7 @@ impl PendingRevoke {
     /// # Cancel safety
     /// If the future is dropped, the grant may have been ended.
     pub async fn force_until_deadline(&self) -> Result<(Released, Duration), BackendError> {
-        let (profile, mut keep_for) = (self.client.profile(), Duration::ZERO);
-        if profile.keep_for == Declared::Yes {
-            let leases = self.leases().await?;
-            let left = |seen: &Inspection| {
-                let views = seen.holders.iter().filter_map(|view| view.remaining);
-                views.max().or(seen.free_in).unwrap_or_default()
-            };
-            let is_asked = |seen: &&Inspection| {
-                self.holders.iter().any(|holder| holder.is_among(std::slice::from_ref(*seen)))
-            };
-            let remaining = leases.iter().filter(is_asked).map(left).max().unwrap_or_default();
-            keep_for = remaining.saturating_add(profile.ttl_granularity).min(profile.ttl_max);
-        }
-        self.force_out(keep_for).await
+        self.force_out(self.client.until_expiry(&self.holders).await?).await
     }
 
     /// Ends the grant if it still has the requested token, whether or not the grace period has ended. The

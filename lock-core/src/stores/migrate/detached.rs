@@ -60,7 +60,7 @@ pub(super) async fn remove(
     holder: &HolderView,
     now: BootTime,
 ) -> Result<Released, BackendError> {
-    let request = ForceRelease::new(name.clone(), holder.token, "a migration", "moved", now);
+    let request = ForceRelease::new(name.clone(), holder.token, "a migration", "moved", Duration::ZERO, now);
     store.force_release(&ForceRelease { needs_note: false, ..request }).await
 }
 
