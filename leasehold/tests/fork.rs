@@ -99,7 +99,7 @@ fn a_child_leaves_inherited_leases_alone(url: &str, other: &str) {
         assert_eq!(dropped.wait_lost(LIMIT).expect("lost").state, INHERITED);
         assert!(dropped.run(async {}).now_or_never().expect("at once").is_err());
         assert!(dropped.renew().is_err());
-        assert_eq!(released.release().expect_err("inherited").kind(), ErrorKind::ConfigInvalid);
+        assert!(matches!(released.release(), Err(leasehold::Error::Lost(over)) if over.state == INHERITED));
         assert_eq!(completed.complete().expect_err("inherited").state, INHERITED);
         let Err(Error::Backend(error)) = client.lock("new").acquire() else { panic!("not refused") };
         assert!(!error.is_outage() && error.message().contains("new client"), "{error}");
@@ -110,7 +110,7 @@ fn a_child_leaves_inherited_leases_alone(url: &str, other: &str) {
         assert_works(other);
     });
     for lease in leases {
-        assert!(matches!(lease.release(), Ok(Released::Released)));
+        lease.release().expect("held");
     }
 }
 

@@ -114,7 +114,7 @@ async fn a_holder_and_its_standby_survive_a_failover() {
     until("the new primary has the standby's entry", WITHIN, is_queued).await;
     assert!(!standby.is_finished(), "the standby waits while the name is held");
 
-    assert!(matches!(held.release().await, Ok(Released::Released)));
+    held.release().await.expect("released");
     let next = tokio::time::timeout(WITHIN, standby).await.expect("the standby's turn");
     assert!(next.expect("no panic").expect("granted").token() > token);
 }

@@ -216,7 +216,7 @@ async fn attempts_cut_off_at_random_leave_nothing() {
         let finished_too = finished.is_some();
         match finished {
             Some(answer) => match answer.expect("answers") {
-                TryAcquire::Granted(lease) => _ = lease.release().await.expect("released"),
+                TryAcquire::Granted(lease) => lease.release().await.expect("released"),
                 // An attempt that was cut off some rounds ago was sent only now: it is cleaned up all the same.
                 TryAcquire::Held(_) => late += 1,
             },

@@ -171,7 +171,7 @@ pub(crate) async fn forced_out_lease_frees_no_kept_name(bench: Bench) -> Result<
             let lost = || lease.state().is_over();
             bench.until_true("the holder learns of its loss", a.ttl() / 2 + SOON, lost).await?;
         }
-        let released = lease.release().await?;
+        let released = lease.release_grant().await?;
         check!(
             !matches!(released, Released::Released),
             "expected the former holder's release to do nothing, got `Released`"

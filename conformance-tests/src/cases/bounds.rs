@@ -21,7 +21,7 @@ pub(crate) async fn lease_costs_few_store_calls(bench: Bench) -> Result<(), Fail
     // After a slow reply, the default interval shrinks to as little as a tenth of the TTL.
     let lease = a.lease(&bench.name(), &a.settings().renew_every(a.ttl() / 3)).await?;
     bench.pass(a.ttl() * TTLS).await;
-    lease.release().await?;
+    lease.release_grant().await?;
     bench.settle().await;
     let calls = [Op::Acquire, Op::Release].map(|op| a.store.count(op));
     check!(calls == [1, 1], "expected one acquire and one release, got {calls:?}");

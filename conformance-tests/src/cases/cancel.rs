@@ -214,7 +214,7 @@ pub(crate) async fn dropped_release_goes_on(bench: Bench) -> Result<(), Failed> 
         let name = bench.name();
         let lease = a.lease(&name, &settings).await?;
         a.store.set_times(Op::Release, Fate::Slow(SLOW), 1);
-        let mut release = Box::pin(lease.release());
+        let mut release = Box::pin(lease.release_grant());
         for _ in 0..polls {
             check!(
                 poll_once(release.as_mut()).await.is_none(),
@@ -258,7 +258,7 @@ pub(crate) async fn run_stops_the_work_before_the_end(bench: Bench) -> Result<()
     let work = tokio::spawn(async move {
         let cut = lease.run(std::future::pending::<()>()).await;
         let (valid, left) = (lease.check().is_ok(), lease.remaining());
-        lease.release().await.map(|_| (cut, valid, left))
+        lease.release_grant().await.map(|_| (cut, valid, left))
     });
     bench.pass(ttl).await;
     in_time!(!work.is_finished(), "expected the work to continue while renewals succeed, but it was stopped");

@@ -176,7 +176,7 @@ async fn is_unsupported(bench: &Bench, node: &Node, settings: &Settings) -> Resu
         node.store.log().is_empty(),
         "expected a rejection without a store call, but the store was called"
     );
-    node.lease(&name, &node.settings()).await?.release().await?;
+    node.lease(&name, &node.settings()).await?.release_grant().await?;
     Ok(())
 }
 
@@ -228,7 +228,7 @@ pub(crate) async fn ttl_change_is_refused_where_it_is_fixed(bench: Bench) -> Res
         "expected the original expiry in the store, but only {left:?} remain"
     );
     lease.check()?;
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 

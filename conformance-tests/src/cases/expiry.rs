@@ -88,7 +88,7 @@ pub(crate) async fn neighbour_keeps_no_grant_alive(bench: Bench) -> Result<(), F
     becomes_free(&bench, &b, &left, SOON).await?;
     lease.check()?;
     b.refused(&kept, b.ttl()).await?;
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 
@@ -400,6 +400,6 @@ pub(crate) async fn step_that_does_not_fit_is_refused(bench: Bench) -> Result<()
         over.as_ref().is_some_and(|over| matches!(over.state, LeaseState::AtRisk { .. })),
         "expected `ensure` to refuse two TTLs with `AtRisk`, got {over:?}"
     );
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }

@@ -85,7 +85,7 @@ pub(crate) async fn five_short_cuts_lose_nothing(bench: Bench) -> Result<(), Fai
         lease.check()?;
         b.refused(&name, b.ttl()).await?;
     }
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 
@@ -212,7 +212,7 @@ pub(crate) async fn loss_is_told_once(bench: Bench) -> Result<(), Failed> {
     bench.pass(a.ttl()).await;
     let again = lease.lost().await;
     check!(over == again, "expected one cause of the loss, got {over:?} and then {again:?}");
-    lease.release().await?;
+    lease.release_grant().await?;
     bench.until_true("the stream of states ends", SOON, || log.is_finished()).await?;
     let log = log.await?;
     let losses = log.iter().filter(|state| state.is_over()).count();
@@ -388,7 +388,7 @@ pub(crate) async fn renewals_without_a_reply_are_unknown(bench: Bench) -> Result
     bench.until_true("the renewal is retried", a.ttl(), || a.store.count(Op::Renew) >= before + 2).await?;
     bench.pass(a.ttl() * 2).await;
     lease.check()?;
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 
@@ -545,7 +545,7 @@ pub(crate) async fn outage_does_not_end_a_wait(bench: Bench) -> Result<(), Faile
     bench
         .until_true("the waiter is granted after the outage", limit * 2 + SOON, || waiting.is_finished())
         .await?;
-    waiting.await??.release().await?;
+    waiting.await??.release_grant().await?;
 
     // Who sleeps beside a holder for longer than an outage may last has met none.
     let b = bench.node().await?;
@@ -563,7 +563,7 @@ pub(crate) async fn outage_does_not_end_a_wait(bench: Bench) -> Result<(), Faile
     bench
         .until_true("the waiter is granted after the release", limit + SOON, || waiting.is_finished())
         .await?;
-    waiting.await??.release().await?;
+    waiting.await??.release_grant().await?;
     Ok(())
 }
 

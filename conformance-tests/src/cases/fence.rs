@@ -164,7 +164,7 @@ pub(crate) async fn regressed_token_is_not_accepted(bench: Bench) -> Result<(), 
     let name = bench.name();
     let first = a.lease(&name, &a.settings()).await?;
     let old = first.token();
-    first.release().await?;
+    first.release_grant().await?;
     a.store.fake_tokens(Some(old));
     let error = answered(a.client.try_acquire(&name, &a.settings()).await)?.err();
     let regressed = matches!(
@@ -342,7 +342,7 @@ pub(crate) async fn next_holder_continues_a_job(bench: Bench) -> Result<(), Fail
     let one = steps.step("one", |_| async { Ok::<u32, Failed>(1) }).await?;
     check!(one == 1, "expected the first step's result 1, got {one}");
     let late = steps.log().clone();
-    first.release().await?;
+    first.release_grant().await?;
 
     let second = b.lease(&name, &b.settings()).await?;
     let mut steps = second.steps("job").await?;
@@ -366,6 +366,6 @@ pub(crate) async fn next_holder_continues_a_job(bench: Bench) -> Result<(), Fail
     let one = anew.step("one", |_| async { Ok::<u32, Failed>(4) }).await?;
     check!(one == 4, "expected a new job to run its steps, but it reused the finished job's");
     anew.finish().await?;
-    second.release().await?;
+    second.release_grant().await?;
     Ok(())
 }

@@ -254,7 +254,7 @@ impl Contender {
             return self.write(name, owner, lease.token()).await;
         }
         let open = self.recorder.begin(&context, Action::Release, name, owner, None);
-        match lease.release().await {
+        match lease.release_grant().await {
             Ok(answer) => open.ok(|end| end.released = Some(matches!(answer, Released::Released))),
             // Whatever this try came to, the release goes on in the background.
             Err(_) => open.info(),

@@ -158,7 +158,7 @@ async fn wakes_and_keeps(bench: &Bench, a: &Node, b: &Node, strike: impl FnOnce(
     }
     let held = lease.name().clone();
     // A release that meets another broken connection is told as unknown, and goes on in the background.
-    if let Err(error) = lease.release().await {
+    if let Err(error) = lease.release_grant().await {
         check!(error.is_retryable(), "expected the release to succeed or be retryable, got {error:?}");
     }
     becomes_free(bench, b, &held, RECONNECT_WITHIN).await.map(drop)
@@ -403,7 +403,7 @@ pub(crate) async fn reconnects_back_off(bench: Bench) -> Result<(), Failed> {
     let waiting = still_waiting(waiting, "during the outage").await?;
     link.heal();
     bench.until_true("the waiter is granted after the outage", CALL_MAX, || waiting.is_finished()).await?;
-    waiting.await??.release().await?;
+    waiting.await??.release_grant().await?;
     Ok(())
 }
 

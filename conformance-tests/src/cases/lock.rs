@@ -129,7 +129,7 @@ pub(crate) async fn several_names_are_all_or_nothing(bench: Bench) -> Result<(),
         b.is_free(&first).await?.is_some(),
         "expected the first name to be free after the second was refused, but it is taken",
     )?;
-    held.release().await?;
+    held.release_grant().await?;
 
     let held = lock(&b, &first).acquire().await?;
     let (both, asked) = (a.client.lock_all([&second, &first]).ttl(a.long_ttl()), a.store.log().len());
@@ -137,7 +137,7 @@ pub(crate) async fn several_names_are_all_or_nothing(bench: Bench) -> Result<(),
     let waits = || a.store.log()[asked..].iter().any(|call| call.name == first);
     bench.until_true("the first name is requested", SOON, waits).await?;
     check!(b.is_free(&second).await?.is_some(), "the names are taken in an order that can deadlock");
-    held.release().await?;
+    held.release_grant().await?;
     let count = joined(&bench, "both names are granted", waiting).await??;
     check!(count == 2, "expected two leases, got {count}");
     for name in [&first, &second] {
@@ -161,7 +161,7 @@ pub(crate) async fn max_hold_of_a_set_starts_at_its_last_grant(bench: Bench) -> 
     bench.until_true("the second name is requested", SOON, || a.store.count(Op::Acquire) >= 2).await?;
     bench.pass(SOON / 4).await;
     let freed_at = a.context().now();
-    held.release().await?;
+    held.release_grant().await?;
     let leases = joined(&bench, "both names are granted", waiting).await??;
     for lease in leases.iter() {
         let left = lease.limit().map(|(end, _)| end.since(freed_at));
@@ -229,7 +229,7 @@ pub(crate) async fn keys_are_remembered_until_reset(bench: Bench) -> Result<(), 
         let lease = lock(&a, &name).acquire().await?;
         values.put(&list, "done", text.as_bytes(), lease.token()).await?;
         lock(&a, &name).once_for(key(first + 200)).mark_done(&lease).await?;
-        lease.release().await?;
+        lease.release_grant().await?;
     }
     for index in [0, 100, 200, 401] {
         let is_done = lock(&b, &name).once_for(key(index)).is_done().await?;

@@ -151,7 +151,7 @@ impl<'a> Fleet<'a> {
             second.as_ref().is_ok_and(|second| second.token() > *written),
             "expected a second reader of {name} with a token above {written} {when}, but got {second:?}"
         );
-        second?.release().await?;
+        second?.release_grant().await?;
         let granted = self.rival.is_free(name).await?;
         reading.check()?;
         check!(
@@ -227,9 +227,9 @@ impl<'a> Fleet<'a> {
             written == Fenced::Accepted,
             "expected the holder of {held} to write after the move, but got {written:?}"
         );
-        self.lease.release().await?;
+        self.lease.release_grant().await?;
         if let Some((reading, _)) = self.reading {
-            reading.release().await?;
+            reading.release_grant().await?;
         }
         if let Some((name, token)) = &self.detached {
             self.rival.client.release_detached(name.as_str(), *token).await?;

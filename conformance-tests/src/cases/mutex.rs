@@ -38,7 +38,7 @@ pub(crate) async fn client_is_refused_beside_a_lease(bench: Bench) -> Result<(),
         );
     }
     lease.check()?;
-    lease.release().await?;
+    lease.release_grant().await?;
     drop(b.lease(&name, &settings).await?);
     Ok(())
 }

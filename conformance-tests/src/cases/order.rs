@@ -36,7 +36,7 @@ impl Waiters {
         let acquire = |observer| async move {
             let lease = client.acquire_observed(&name, &settings, Wait::Forever, observer).await?;
             served.lock().expect("no panic under it").push(number);
-            lease.release().await?;
+            lease.release_grant().await?;
             Ok(())
         };
         self.tasks.push(join(bench, position, acquire).await?);
@@ -163,6 +163,6 @@ pub(crate) async fn tasks_wait_locally_for_their_clients_lease(bench: Bench) -> 
     bench.settle().await;
     drop(first);
     bench.until_true("the second task is granted", SOON, || second.is_finished()).await?;
-    second.await??.release().await?;
+    second.await??.release_grant().await?;
     Ok(())
 }

@@ -178,7 +178,7 @@ pub(crate) async fn min_hold_outlives_the_release(bench: Bench) -> Result<(), Fa
     let min_hold = a.ttl();
     let before = bench.now();
     let lease = a.lease(&name, &a.settings().min_hold(min_hold)).await?;
-    lease.release().await?;
+    lease.release_grant().await?;
     stays_taken(&bench, &b, &name, before + min_hold).await?;
     becomes_free(&bench, &b, &name, min_hold + SOON).await?;
     Ok(())
@@ -192,7 +192,7 @@ pub(crate) async fn failed_release_goes_on(bench: Bench) -> Result<(), Failed> {
         let lease = a.lease(&name, &a.settings().ttl(a.long_ttl())).await?;
         let before = a.store.count(Op::Release);
         a.store.set_times(Op::Release, fate, 3);
-        let releasing = tokio::spawn(lease.release());
+        let releasing = tokio::spawn(lease.release_grant());
         becomes_free(&bench, &b, &name, Bench::OPERATION_TIMEOUT * 4 + SOON).await?;
         check!(releasing.await?.is_err(), "expected the failed release to return an error, but it succeeded");
         let tries = a.store.count(Op::Release) - before;
@@ -210,7 +210,7 @@ pub(crate) async fn repeated_release_leaves_the_next_holder(bench: Bench) -> Res
     // somebody else holds when it arrives.
     a.store.set_times(Op::Release, Fate::BreakReply, 1);
     a.store.then(Op::Release, Fate::HoldRequest);
-    let error = take!(lease.release().await, Err(error) => error, "expected an error from a release whose response was lost, got");
+    let error = take!(lease.release_grant().await, Err(error) => error, "expected an error from a release whose response was lost, got");
     check!(error.effect() == Effect::Unknown, "expected an error with `Effect::Unknown`, got {error:?}");
     let repeated = || a.store.count(Op::Release) >= 2;
     bench.until_true("the release is repeated", Bench::OPERATION_TIMEOUT, repeated).await?;
@@ -250,7 +250,7 @@ pub(crate) async fn lock_delay_is_kept_or_refused(bench: Bench) -> Result<(), Fa
         );
         return Ok(());
     }
-    a.lease(&name, &settings).await?.release().await?;
+    a.lease(&name, &settings).await?.release_grant().await?;
     check!(
         b.is_free(&name).await?.is_some(),
         "expected a release to free the name despite `lock_delay`, but it is taken"
@@ -277,7 +277,7 @@ pub(crate) async fn released_lease_is_never_lost(bench: Bench) -> Result<(), Fai
     let a = bench.node().await?;
     let lease = a.lease(&bench.name(), &a.settings()).await?;
     let (mut states, cancelled) = (lease.states(), lease.cancelled());
-    lease.release().await?;
+    lease.release_grant().await?;
     let told = states.borrow_and_update().clone();
     check!(told == LeaseState::Ended(EndReason::Released), "expected `Ended(Released)`, got {told:?}");
     bench.pass(a.ttl() * 2).await;
@@ -300,7 +300,7 @@ pub(crate) async fn lost_lease_is_released_without_a_hang(bench: Bench) -> Resul
         tokio::select! {
             over = lease.lost() => {
                 let state = over.state;
-                lease.release().await.map(|released| (state, released))
+                lease.release_grant().await.map(|released| (state, released))
             }
         }
     });

@@ -264,7 +264,7 @@ pub(crate) async fn watchdog_keeps_a_lease_for_many_ttls(bench: Bench) -> Result
         renewals as u32 >= TTLS * 2,
         "expected at least two renewals per TTL, got {renewals} in {TTLS} TTLs"
     );
-    lease.release().await?;
+    lease.release_grant().await?;
     check!(b.is_free(&name).await?.is_some(), "still taken after the release");
     Ok(())
 }
@@ -352,7 +352,7 @@ pub(crate) async fn nothing_is_renewed_after_its_release(bench: Bench) -> Result
         let lease = a.lease(&bench.name(), &a.settings()).await?;
         match rounds % 3 {
             0 => drop(lease),
-            _ => _ = lease.release().await?,
+            _ => _ = lease.release_grant().await?,
         }
         rounds += 1;
     }
@@ -378,7 +378,7 @@ pub(crate) async fn nothing_is_renewed_after_its_release(bench: Bench) -> Result
     check!(a.store.count(Op::Renew) > 0, "expected renewals of the lease that is still held, got none");
     let held = a.watchdog.stats().held;
     check!(held == 1, "the watchdog keeps {held} leases instead of 1");
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 
@@ -417,7 +417,7 @@ pub(crate) async fn fixed_lease_is_renewed_by_hand(bench: Bench) -> Result<(), F
         lease.check()?;
     }
     stays_taken(&bench, &b, &name, sent_at + a.ttl() / 2).await?;
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 
@@ -445,7 +445,7 @@ pub(crate) async fn changed_ttl_reaches_the_store(bench: Bench) -> Result<(), Fa
         lease.set_ttl(a.profile().ttl_max * 2).await.is_err(),
         "expected a TTL above the maximum to be rejected, but it was accepted"
     );
-    lease.release().await?;
+    lease.release_grant().await?;
     bench.until_true("the watchdog holds no lease", SOON, || a.watchdog.stats().held == 0).await?;
     Ok(())
 }

@@ -66,7 +66,7 @@ pub(crate) async fn holder_hears_who_asks_for_its_lease(bench: Bench) -> Result<
     lease.check()?;
     let why = take!(standing, RevokeStanding::Refused { why } => why, "expected `Refused` after the holder refused, got");
     check!(why == "in the middle of a payment", "expected the holder's reason, got {why:?}");
-    lease.release().await?;
+    lease.release_grant().await?;
     check!(
         pending.look().await? == RevokeStanding::Ended,
         "expected `Ended` after the holder's release, but the request still stands"
@@ -114,9 +114,9 @@ pub(crate) async fn name_resolves_to_each_holder(bench: Bench) -> Result<(), Fai
         let listed = b.client.list_holders(name.as_str()).await?.into_iter();
         let listed: Vec<_> = listed.filter(|seen| seen.name == name).flat_map(|seen| seen.holders).collect();
         are(&listed, &name, mode, &[&first, &second])?;
-        first.release().await?;
+        first.release_grant().await?;
         are(&b.client.holders(&name).await?.holders, &name, mode, &[&second])?;
-        second.release().await?;
+        second.release_grant().await?;
     }
     Ok(())
 }
@@ -256,7 +256,7 @@ pub(crate) async fn misjudged_holder_harms_nothing(bench: Bench) -> Result<(), F
     let paid = b.fenced()?.get(&name, "paid").await?.map(|paid| paid.value.len());
     check!(paid == Some(1), "expected the step's write to be applied once, got {paid:?} times");
     steps.finish().await?;
-    next.release().await?;
+    next.release_grant().await?;
     Ok(())
 }
 

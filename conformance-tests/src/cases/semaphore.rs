@@ -54,7 +54,7 @@ pub(crate) async fn limit_is_never_exceeded(bench: Bench) -> Result<(), Failed> 
         "expected a waiter not to try permits that are held, but it made {attempts} attempts"
     );
     let (freed, token) = (first.name().clone(), first.token());
-    first.release().await?;
+    first.release_grant().await?;
     let next = joined(&bench, "the waiter gets the released permit", waiting).await??;
     check!(
         *next.name() == freed && next.token() > token,
@@ -180,7 +180,7 @@ pub(crate) async fn several_permits_are_all_or_nothing(bench: Bench) -> Result<(
     bench.pass(b.ttl() * 5 / 4).await;
     let count = taken(&a, &name).await?;
     all.check()?;
-    all.release().await?;
+    all.release_grant().await?;
     check!(count == 2, "expected both permits to be renewed, but {count} are taken");
 
     // The rival comes before the last request.
@@ -214,7 +214,7 @@ pub(crate) async fn set_limit_stops_no_holder(bench: Bench) -> Result<(), Failed
     held.sort_by(|a, b| b.name().cmp(a.name()));
     b.client.set_limit(&name, 1).await?;
     // The permit that stays is above the new limit.
-    held.remove(1).release().await?;
+    held.remove(1).release_grant().await?;
     let refused = answered(of_b.try_acquire().await)?;
     check!(
         matches!(refused, Err(Error::Held { .. })),

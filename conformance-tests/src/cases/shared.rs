@@ -104,7 +104,7 @@ pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(
         a.store.then(Op::Release, Fate::HoldRequest);
         2
     };
-    let leaving = tokio::spawn(first.release());
+    let leaving = tokio::spawn(first.release_grant());
     bench.until_true("the delayed release is sent", SOON, || a.store.count(Op::Release) == releases).await?;
     let second = bench.flowing(lock(&b, &name).shared().try_acquire()).await?;
     a.store.set(Op::Release, Fate::Pass);
@@ -159,7 +159,7 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
         later.push(still_waiting(reader, "as a reader behind a writer").await?);
     }
     let writer = writing.await??;
-    writer.release().await?;
+    writer.release_grant().await?;
     let mut readers = Vec::new();
     for reader in later {
         readers.push(joined(&bench, "the later readers are granted", reader).await??);
@@ -191,7 +191,7 @@ pub(crate) async fn reader_that_joins_during_a_leave_admits_others(bench: Bench)
     // The last reader of a group acquires a lease before it closes the group.
     let asked = a.store.count(Op::Acquire);
     a.store.set(Op::Acquire, Fate::HoldRequest);
-    let leaving = tokio::spawn(first.release());
+    let leaving = tokio::spawn(first.release_grant());
     let is_closing = || a.store.count(Op::Acquire) > asked || leaving.is_finished();
     bench.until_true("the first reader is about to end the group", SOON, is_closing).await?;
     let second = bench.flowing(lock(&b, &name).shared().try_acquire()).await?;
@@ -246,9 +246,9 @@ pub(crate) async fn downgrade_admits_readers_and_no_writer(bench: Bench) -> Resu
     let reader = answered(bench.flowing(lock(&b, &name).shared().try_acquire()).await)?;
     let reader =
         reader.map_err(|e| Failed::new(format!("expected a reader to join the downgraded one, got {e}")))?;
-    lease.release().await?;
+    lease.release_grant().await?;
     b.refused(&name, b.ttl()).await?;
-    reader.release().await?;
+    reader.release_grant().await?;
 
     let mut lease = lock(&a, &name).try_acquire().await?;
     let writing = join_lock(&bench, Position::Any, lock(&b, &name)).await?;

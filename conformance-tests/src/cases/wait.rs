@@ -89,7 +89,7 @@ pub(crate) async fn expiry_wakes_a_waiter(bench: Bench) -> Result<(), Failed> {
     let early = (grant.anchor + grant.ttl).since(bench.now());
     let lease = acquire.await??;
     check!(early.is_zero(), "expected a grant after the holder's expiry, got one {early:?} before it");
-    lease.release().await?;
+    lease.release_grant().await?;
     Ok(())
 }
 
@@ -103,7 +103,7 @@ pub(crate) async fn lost_notifications_only_delay(bench: Bench) -> Result<(), Fa
     let acquire = waiter(&bench, &b, &name, b.settings()).await?;
     a.release(&grant.claim()).await?;
     bench.until_true("the waiter is granted", a.ttl() + SOON, || acquire.is_finished()).await?;
-    acquire.await??.release().await?;
+    acquire.await??.release_grant().await?;
     Ok(())
 }
 
@@ -179,21 +179,21 @@ pub(crate) async fn resigned_holder_lets_a_waiter_go_first(bench: Bench) -> Resu
         let again = tokio::spawn({
             let (client, name, settings) = (a.client.clone(), name.clone(), a.settings());
             async move {
-                let released = lease.release().await;
+                let released = lease.release_grant().await;
                 (released, client.acquire(&name, &settings, Wait::Forever).await)
             }
         });
         let granted = || rival.is_finished() || again.is_finished();
         bench.until_true("the former holder or the rival is granted", SOON, granted).await?;
         if rival.is_finished() {
-            rival.await??.release().await?;
+            rival.await??.release_grant().await?;
             bench.until_true("the former holder is granted again", SOON, || again.is_finished()).await?;
             stood_again(again.await?).await?;
             return Ok(());
         }
         stood_again(again.await?).await?;
         bench.until_true("the rival is granted", SOON, || rival.is_finished()).await?;
-        rival.await??.release().await?;
+        rival.await??.release_grant().await?;
     }
     Err(Failed::timing(format!(
         "expected the waiting rival to win once, but the former holder won {TERMS} times"
@@ -204,7 +204,7 @@ async fn stood_again(
     (released, lease): (Result<Released, BackendError>, Result<Lease, AcquireError>),
 ) -> Result<(), Failed> {
     released?;
-    lease?.release().await?;
+    lease?.release_grant().await?;
     Ok(())
 }
 
@@ -257,7 +257,7 @@ pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<()
                 None => acquire.await?,
             };
             served.lock().expect("no panic under it").push((i, lease.token()));
-            lease.release().await?;
+            lease.release_grant().await?;
             Ok::<(), Failed>(())
         }));
         in_line.await?;
@@ -272,7 +272,7 @@ pub(crate) async fn local_waiters_are_served_in_order(bench: Bench) -> Result<()
         asked <= 4 + polls,
         "expected one waiter in the store for all tasks, but they made {asked} attempts"
     );
-    first.release().await?;
+    first.release_grant().await?;
     bench
         .until_true("all waiters are granted", a.long_ttl(), || tasks.iter().all(JoinHandle::is_finished))
         .await?;
@@ -303,7 +303,7 @@ pub(crate) async fn waiters_of_two_processes_are_all_granted(bench: Bench) -> Re
     let take_a_turn = |node: &Node, observer: Observer| {
         let (client, name, settings) = (node.client.clone(), name.clone(), settings.clone());
         async move {
-            client.acquire_observed(&name, &settings, Wait::Forever, observer).await?.release().await?;
+            client.acquire_observed(&name, &settings, Wait::Forever, observer).await?.release_grant().await?;
             Ok::<(), Failed>(())
         }
     };

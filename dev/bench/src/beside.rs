@@ -195,7 +195,7 @@ pub(crate) async fn lease_pairs(client: LeaseClient, name: LeaseName, pairs: usi
         match client.try_acquire(&name, &settings).await? {
             TryAcquire::Granted(lease) => lease.release().await?,
             TryAcquire::Held(_) => return Err(held_by_somebody(&name)),
-        };
+        }
     }
     Ok(())
 }

@@ -234,7 +234,7 @@ impl Contender {
             drop(lease);
             return open.info();
         }
-        match lease.release().await {
+        match lease.release_grant().await {
             Ok(answer) => open.ok(|end| end.released = Some(matches!(answer, Released::Released))),
             // Whatever this try came to, the release goes on in the background.
             Err(_) => {

@@ -222,15 +222,15 @@ impl Lease {
         }
     }
 
-    /// Releases the lease and returns the outcome.
+    /// Releases the lease, and fails if it did not last until now.
     ///
     /// # Errors
     /// As [`leasehold::Lease::release`](crate::Lease::release).
-    pub fn release(self) -> Result<Released, BackendError> {
+    pub fn release(self) -> Result<(), crate::Error> {
         self.io.block_on(self.lease.release())
     }
 
-    /// Releases the lease, and reports whether it lasted until now.
+    /// As [`Lease::release`], but it is no error if the store does not respond.
     ///
     /// # Errors
     /// As [`leasehold::Lease::complete`](crate::Lease::complete).

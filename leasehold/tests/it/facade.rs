@@ -250,7 +250,7 @@ fn threads_without_a_runtime_hold_leases() {
                 }
                 lease.check().expect("renewed by the watchdog");
                 inside.fetch_sub(1, std::sync::atomic::Ordering::SeqCst);
-                assert!(matches!(lease.release(), Ok(Released::Released)));
+                lease.release().expect("held");
             });
         }
     });

@@ -108,13 +108,13 @@ async fn every_figure_is_what_happened() {
     store.open();
     world.until("leasehold_renew_consecutive_failures", "", 0.0, STEP);
     let held = clock.now().since(began).as_secs_f64();
-    lease.release().await.expect("answers");
+    lease.release_grant().await.expect("answers");
     world.until("leasehold_hold_seconds_sum", "", held, still);
 
     let limited = world.lease("b", &settings.clone().max_hold(Duration::from_secs(1))).await;
     clock.advance(Duration::from_secs(1));
     world.until("leasehold_deadline_overruns_total", "max_hold", 1.0, still);
-    limited.release().await.expect("answers");
+    limited.release_grant().await.expect("answers");
 
     let lost = world.lease("c", settings).await;
     store.set(Op::Renew, Fate::Refuse);
@@ -123,7 +123,7 @@ async fn every_figure_is_what_happened() {
     }
     world.until("leasehold_lost_total", &format!("cause=\"{}\"", lost.state().word()), 1.0, still);
     store.open();
-    lost.release().await.expect("answers");
+    lost.release_grant().await.expect("answers");
 
     // Last, since renewals are planned by what calls took.
     store.set_times(Op::Acquire, Fate::LateReply(Duration::from_secs(2)), 1);
@@ -140,7 +140,7 @@ async fn every_figure_is_what_happened() {
     });
     let waited = clock.now().since(began).as_secs_f64();
     let Ok(Ok(TryAcquire::Granted(slow))) = asking.await else { panic!("it is free") };
-    slow.release().await.expect("answers");
+    slow.release_grant().await.expect("answers");
     for name in ["leasehold_acquire_wait_seconds_sum", "leasehold_request_duration_seconds_sum"] {
         let told = world.figure(name, if name.contains("wait") { "granted" } else { "op=\"acquire\"" });
         assert!((2.0..=waited + 1e-6).contains(&told), "{name}: {told} s, and it took {waited} s");
@@ -184,10 +184,10 @@ async fn every_figure_is_what_happened() {
             clock.advance(STEP);
             assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
         }
-        lease.release().await.expect("answers");
+        lease.release_grant().await.expect("answers");
         let late = if is_notified { Duration::ZERO } else { Duration::from_secs(10) };
         clock.advance(late.max(STEP));
-        waiting.await.expect("it is free").release().await.expect("answers");
+        waiting.await.expect("it is free").release_grant().await.expect("answers");
         world.until("leasehold_watch_lag_seconds", "", late.as_secs_f64(), still);
         store.lose_wakes();
     }

@@ -326,19 +326,16 @@ impl Lease {
         }
     }
 
-    /// Releases the lease and returns the outcome.
-    ///
-    /// The lease first ends locally and renewals stop. The store then deletes the grant if this owner still
-    /// has it. Releasing a lease that was already lost is not an error: the outcome reports it.
+    /// As [`Lease::release`], but returns the store's response without judging it, so a lost lease is no error.
+    /// Public for the CLI and the conformance suite.
     ///
     /// # Errors
-    /// Fails if the store does not respond. The release then continues in the background, until the store
-    /// responds or the grant expires. With [`Effect::Unknown`], the lease may already be released.
-    /// In a forked child it fails with [`ErrorKind::ConfigInvalid`], and releases nothing.
+    /// The store's error. In a forked child it is [`ErrorKind::ConfigInvalid`], and nothing is released.
     ///
     /// # Cancel safety
-    /// If the future is dropped at any await, the release continues in the background.
-    pub async fn release(mut self) -> Result<Released, BackendError> {
+    /// As [`Lease::release`].
+    #[doc(hidden)]
+    pub async fn release_grant(mut self) -> Result<Released, BackendError> {
         self.client.refuse_inherited("release").map_err(|e| e.with_name(self.name()))?;
         // One reading serves the whole release.
         let now = self.client.now();
@@ -397,7 +394,7 @@ impl Lease {
     /// Releases a lease under which no work ran, so `min_hold` does not apply. A failed release continues in the background.
     pub(crate) async fn release_unused(mut self) {
         self.settings.min_hold = Duration::ZERO;
-        let _ = self.release().await;
+        let _ = self.release_grant().await;
     }
 
     /// Waits until no earlier attempt of this owner can reach the store any more.
@@ -675,7 +672,7 @@ mod tests {
                 lease.mark_cut_off();
             }
             lease.check().expect("valid all the same");
-            assert!(matches!(lease.release().await, Ok(Released::Released)));
+            assert!(matches!(lease.release_grant().await, Ok(Released::Released)));
         }
         let next = client.try_acquire(&name, &settings).await;
         assert!(matches!(next, Ok(TryAcquire::Held(_))), "{next:?}");

@@ -26,7 +26,7 @@ pub(crate) async fn release_and_resume(leases: Vec<Lease>, panic: Panic) -> ! {
         lease.cell.cancel();
     }
     // A release that fails continues in the background.
-    join_all(leases.into_iter().map(Lease::release)).await;
+    join_all(leases.into_iter().map(Lease::release_grant)).await;
     resume_unwind(panic)
 }
 

@@ -133,7 +133,7 @@ async fn a_cancelled_record_continues_and_the_release_follows_it() -> Result<(),
     // The store is back, and the record has not been retried yet.
     world.fail_for(Duration::ZERO, ErrorKind::Unavailable);
     assert!(!world.is_done().await);
-    assert!(matches!(lease.release().await?, Released::Released));
+    assert!(matches!(lease.release_grant().await?, Released::Released));
     assert!(world.is_done().await, "the next holder would repeat the work");
     Ok(())
 }

@@ -146,6 +146,30 @@ async fn a_forced_release_frees_a_detached_lease_at_once() -> Result<(), Error> 
 }
 
 #[tokio::test]
+async fn a_release_reports_a_loss_whether_or_not_the_holder_has_noticed_it() -> Result<(), Error> {
+    for store in both_ways(manual) {
+        let client = store.client();
+        let (writer, reader, permit) =
+            (client.lock("w"), client.lock("r").shared(), client.lock("p").limit(1));
+        for (given, lock) in [("w", writer), ("r", reader), ("p", permit)] {
+            lock.acquire().await?.release().await?;
+            for has_noticed in [false, true] {
+                let lease = lock.acquire().await?;
+                let holders = client.holders(&name(given)).await?.holders;
+                client.force_out(&holders, "alice", "test", Duration::ZERO).await?;
+                if has_noticed {
+                    store.pass(lease.ttl()).await;
+                }
+                assert_eq!(lease.check().is_err(), has_noticed, "{given}");
+                let released = lease.release().await;
+                assert!(matches!(released, Err(Error::Lost(_))), "{given}, {has_noticed}: {released:?}");
+            }
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn a_group_is_ended_only_under_the_closing_lease() -> Result<(), Error> {
     let watchdog = Watchdog::start()?;
     let client = LeaseClient::new(exclusive_only(&watchdog), &watchdog);

@@ -213,7 +213,7 @@ async fn many_permits_may_take_longer_than_one_timeout() -> Result<(), Error> {
     let began = tokio::time::Instant::now();
     let lease = client.lock("n").limit(800).permits(800).try_acquire().await?;
     assert!(began.elapsed() > LeaseClient::OPERATION_TIMEOUT, "the danger was there");
-    assert!(matches!(lease.release().await?, Released::Released));
+    assert!(matches!(lease.release_grant().await?, Released::Released));
     Ok(())
 }
 

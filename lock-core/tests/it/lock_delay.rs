@@ -73,7 +73,7 @@ async fn only_the_end_of_a_valid_lease_by_its_holder_frees_the_name_at_once() {
     let lease = world.lease().await;
     assert_eq!(world.free_in().await, Some(TTL + DELAY));
     assert_eq!(lease.remaining(), TTL, "the holder's own deadline keeps the ttl");
-    assert!(matches!(lease.release().await, Ok(Released::Released)));
+    assert!(matches!(lease.release_grant().await, Ok(Released::Released)));
     assert_eq!(world.free_in().await, None);
 
     drop(world.lease().await);
@@ -83,7 +83,7 @@ async fn only_the_end_of_a_valid_lease_by_its_holder_frees_the_name_at_once() {
     let lease = world.lease().await;
     world.clock.advance(TTL + S);
     assert!(lease.check().is_err());
-    lease.release().await.expect("answer");
+    lease.release_grant().await.expect("answer");
     assert_eq!(world.free_in().await, Some(DELAY - S));
 }
 
@@ -128,7 +128,7 @@ async fn work_that_is_stopped_before_the_end_leaves_the_name_taken() {
             lease.run(async {}).await.expect("done in time");
         }
         lease.check().expect("valid all the same");
-        assert!(matches!(lease.release().await, Ok(Released::Released)));
+        assert!(matches!(lease.release_grant().await, Ok(Released::Released)));
         assert_eq!(world.free_in().await, is_stopped.then_some(DELAY));
     }
 }

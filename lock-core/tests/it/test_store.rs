@@ -44,14 +44,14 @@ async fn a_pause_a_lost_release_and_a_rival() {
     let rival = store.rival().expect("threads");
     let taken = granted(rival.try_acquire(&name("n"), &Settings::new()).await.expect("answer"));
     assert!(taken.token() > held.token());
-    assert!(matches!(held.release().await, Ok(Released::NotHeld { .. })));
+    assert!(matches!(held.release_grant().await, Ok(Released::NotHeld { .. })));
     taken.release().await.expect("a rival has no trouble");
 
     let held = lease(&store).await;
     store.pass(S * 300).await;
     held.check().expect("after a loss the next one is renewed as the first one was");
     store.on(Call::Release, 1, Trouble::ReplyLost);
-    let unknown = held.release().await.expect_err("the reply was lost");
+    let unknown = held.release_grant().await.expect_err("the reply was lost");
     assert_eq!(unknown.effect(), Effect::Unknown);
     store.on(Call::Acquire, 1, Trouble::RequestLost);
     assert!(store.client().try_acquire(&name("n"), &Settings::new()).await.is_err());

@@ -80,7 +80,7 @@ impl Trips {
             }
             let renewed = context.now();
             trips.plan = Some((ttl, lease.plan()));
-            lease.release().await?;
+            lease.release_grant().await?;
             let released = context.now();
             trips.acquire = trips.acquire.max(granted.since(began));
             trips.renew = trips.renew.max(renewed.since(granted));

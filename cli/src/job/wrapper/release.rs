@@ -85,7 +85,7 @@ impl Wrapper<'_> {
         }
         let (deadline, has_run_out) = (lease.valid_until(), lease.state().has_run_out());
         let mut cause = None;
-        let released = lease.release().await;
+        let released = lease.release_grant().await;
         // The command ended under a valid lease, so a grant that has expired since was not lost while it ran.
         let is_late = has_run_out || deadline.is_some_and(|deadline| SystemClock.now() >= deadline);
         let error = released.as_ref().err().map(ToString::to_string);

@@ -92,7 +92,7 @@ async fn short_wait_sees_a_release(
     let (began, wait) = (site.context().now(), attempt + SLOW * 6 / 5);
     let release = async {
         site.sleep(SLOW / 10).await;
-        held.release().await.map(|_| site.context().now().since(began))
+        held.release_grant().await.map(|_| site.context().now().since(began))
     };
     let lock = rival.lock(&name).wait(wait);
     let (answer, freed) = tokio::join!(lock.acquire(), release);

@@ -61,7 +61,7 @@ fn on_new_server(report: &mut Report, store: &str, count: usize) -> Result<[f64;
     let round = |count: usize| -> Result<_, Failure> {
         let use_name = async |nth: usize| -> Result<(), Failure> {
             let lease = client.lock(format!("{count}-{nth:06}")).acquire().await?;
-            Ok(lease.release().await.map(drop)?)
+            Ok(lease.release().await?)
         };
         runtime.block_on(stream::iter(0..count).map(use_name).buffer_unordered(64).try_collect::<()>())?;
         if let Server::Postgres { server, .. } = &server {

@@ -256,30 +256,51 @@ impl Lease {
         self.release_unused().await;
     }
 
+    /// Releases the lease, and fails if it did not last until now.
+    ///
+    /// The lease first ends locally and renewals stop. The store then deletes the grant if this owner still has it.
+    ///
+    /// # Errors
+    /// [`Error::Lost`] if the lease had ended, here or in the store: another holder may have run beside the work. What the
+    /// store finds after the lease's deadline does not count, because the grant may have expired while the release was under way.
+    ///
+    /// [`Error::Backend`] if the lease had not ended here, and the store does not respond. The release then continues in the
+    /// background, until the store responds or the grant expires.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped at any await, the release continues in the background.
+    pub async fn release(self) -> Result<(), Error> {
+        let (checked, name, token) = (self.check(), self.name().clone(), self.token());
+        let (client, deadline) = (self.client.clone(), self.cell.deadline());
+        // Such a grant serves its lock delay by expiring, so the store is not asked.
+        let is_left_to_expire =
+            !self.settings.lock_delay.is_zero() && !self.can_keep_name() && self.cell.has_unfinished_work();
+        let released = self.release_grant().await;
+        checked?;
+        let cause = match released? {
+            Released::Released => return Ok(()),
+            Released::AlreadyReleased if is_left_to_expire => return Ok(()),
+            _ if deadline.is_some_and(|deadline| client.now() >= deadline) => return Ok(()),
+            Released::NotHeld { by: Some(holder) } => LostCause::taken(&holder),
+            Released::NotHeld { by: None } | Released::AlreadyReleased => LostCause::ExpiredInStore,
+        };
+        Err(LeaseOver { name, token, state: LeaseState::Lost(cause) }.into())
+    }
+
     /// Ends the work under this lease: fires [`Lease::cancelled`], releases, and reports whether the lease
     /// lasted. It is not an error if the store does not respond: the release then continues in the
     /// background.
     ///
     /// # Errors
-    /// [`LeaseOver`] if the lease had ended, here or in the store. What the store finds after the lease's deadline does not
-    /// count, because the grant may have expired while the release was under way.
+    /// [`LeaseOver`] where [`Lease::release`] fails with [`Error::Lost`].
     ///
     /// # Cancel safety
     /// As [`Lease::release`].
     pub async fn complete(self) -> Result<(), LeaseOver> {
-        let (checked, name, token) = (self.check(), self.name().clone(), self.token());
-        let (client, deadline) = (self.client.clone(), self.cell.deadline());
         self.cell.cancel();
-        // Such a grant serves its lock delay by expiring, so the store is not asked.
-        let is_left_to_expire =
-            !self.settings.lock_delay.is_zero() && !self.can_keep_name() && self.cell.has_unfinished_work();
-        let cause = match self.release().await {
-            Ok(Released::AlreadyReleased) if is_left_to_expire => return checked,
-            Ok(Released::Released) | Err(_) => return checked,
-            Ok(_) if deadline.is_some_and(|deadline| client.now() >= deadline) => return checked,
-            Ok(Released::NotHeld { by: Some(holder) }) => LostCause::taken(&holder),
-            Ok(Released::NotHeld { by: None } | Released::AlreadyReleased) => LostCause::ExpiredInStore,
-        };
-        checked.and(Err(LeaseOver { name, token, state: LeaseState::Lost(cause) }))
+        match self.release().await {
+            Err(Error::Lost(over)) => Err(over),
+            _ => Ok(()),
+        }
     }
 }
