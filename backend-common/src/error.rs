@@ -68,17 +68,6 @@ pub enum ConfigError {
         /// Why it cannot be read.
         kind: io::ErrorKind,
     },
-    /// A SQLite database in memory.
-    #[deprecated(note = "never returned: match `ConfigError::Place`")]
-    #[error("a SQLite database in memory cannot hold leases: use memory://, or give the path of a file")]
-    InMemory,
-    /// A path that SQLite cannot open.
-    #[deprecated(note = "never returned: match `ConfigError::Place`")]
-    #[error("{what} cannot name a lease database: give the path of a file")]
-    BadPath {
-        /// What is wrong with it.
-        what: &'static str,
-    },
     /// A file that is too large to be a password, a key or a list of certificates.
     #[error("the file given in {name} is larger than the limit of {} KiB: check the path", .bytes_max / 1024)]
     FileTooLarge {
@@ -113,8 +102,6 @@ impl ConfigError {
             | ConfigError::FileTooLarge { store, .. }
             | ConfigError::CryptoProvider { store }
             | ConfigError::BadFile { store, .. } => store,
-            #[allow(deprecated)]
-            ConfigError::InMemory | ConfigError::BadPath { .. } => "sqlite",
         }
     }
 }

@@ -58,10 +58,6 @@ pub use store::Store;
 pub use suite::{Cleaned, Outcome, Row, Suite};
 pub use table::CASES;
 
-/// The earlier name of [`LogEntry`].
-#[deprecated(note = "renamed to `LogEntry`")]
-pub type Seen = LogEntry;
-
 /// Defines the `main` of a store's conformance test. Takes a function that creates the [`Harness`].
 ///
 /// The test needs `harness = false` in its `[[test]]` section.

@@ -107,9 +107,6 @@ use std::sync::Arc;
 #[doc(hidden)]
 pub use leasehold_backend_common::dialect::is_seconds_by_size;
 pub use leasehold_backend_common::{descriptor, did_you_mean};
-#[allow(deprecated)]
-#[doc(no_inline)]
-pub use leasehold_core::SuspendDetector;
 #[cfg(feature = "calendar")]
 #[doc(no_inline)]
 pub use leasehold_core::Zone;

@@ -134,8 +134,6 @@ pub use stores::memory::MemoryBackend;
 pub use stores::migrate::{self, MigratingBackend};
 pub use stores::quorum::{self, QuorumBackend};
 pub use tokio_util::sync::CancellationToken;
-#[allow(deprecated)]
-pub use types::deprecated::SuspendDetector;
 pub use types::error::{BackendError, Effect, ErrorKind};
 #[doc(hidden)]
 pub use types::fork;

@@ -247,9 +247,10 @@ async fn a_retry_after_a_lost_reply_has_another_owner() {
     let fleet = Fleet::new();
     let [source, target] = [&fleet.stores.source, &fleet.stores.target]
         .map(|store| Arc::new(store.shared_with(fleet.stores.context.clone())));
-    #[allow(deprecated)] // `Faulty` would lose the reply for the presence instead
-    source.lose_next_reply(&name("job"));
     let calls = Faulty::new(source, fleet.stores.context.clone());
+    // The first acquire is that of the client's presence.
+    calls.set_times(Op::Acquire, Fate::Pass, 1);
+    calls.then(Op::Acquire, Fate::BreakReply);
     calls.set(Op::Release, Fate::HoldRequest);
     let backend = MigratingBackend::new(Arc::new(calls.clone()), target, fleet.stores.context.clone());
     let client = LeaseClient::new(backend.expect("movable"), &fleet.watchdog);
@@ -258,6 +259,7 @@ async fn a_retry_after_a_lost_reply_has_another_owner() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     let lost = fleet.stores.source.inspect(&name("job")).await.expect("answered").holders.remove(0);
+    calls.set(Op::Acquire, Fate::Pass);
     calls.open();
     let token = acquiring.await.expect("no panic").expect("the retry is granted");
     assert_ne!(fleet.holds(token).await.fingerprint, lost.fingerprint);

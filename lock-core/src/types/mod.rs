@@ -2,7 +2,6 @@
 
 pub(crate) mod clock;
 pub mod deadline;
-pub(crate) mod deprecated;
 pub(crate) mod error;
 pub mod fork;
 pub(crate) mod hold_mode;

@@ -18,7 +18,6 @@ const REVOKED_MAX: usize = 1024;
 
 #[derive(Default)]
 pub(crate) struct Contents {
-    pub(super) faults: super::faults::Faults,
     pub(crate) records: HashMap<LeaseName, Record>,
     readers: HashMap<LeaseName, ReaderList>,
     pub(crate) queues: super::waiting::Queues,

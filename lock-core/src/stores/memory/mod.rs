@@ -17,7 +17,6 @@
 
 mod admin;
 mod contents;
-mod faults;
 mod fenced;
 mod member;
 mod movable;
@@ -165,7 +164,6 @@ impl LeaseBackend for MemoryBackend {
         let semaphore = self.refuse(request)?;
         let (now, clock_us) = (self.context.now(), self.context.clock().unix_micros());
         let mut contents = self.open("acquire")?;
-        contents.faults.readable("acquire", &request.name)?;
         contents.sweep(now);
         let (name, floor) = (&request.name, contents.floor);
         let attempt = match (&semaphore, request.mode) {
@@ -182,12 +180,10 @@ impl LeaseBackend for MemoryBackend {
         let attempt = attempt.map_err(|e| self.no_token("acquire", e).with_name(name))?;
         if matches!(attempt, Attempt::Granted(_)) {
             let was_queued = contents.queues.remove(name, request.owner);
-            let reply = contents.faults.reply("acquire", name);
             drop(contents);
             if was_queued && semaphore.is_some() {
                 self.wake_next(name, now);
             }
-            reply?;
         }
         Ok(attempt)
     }
@@ -200,10 +196,8 @@ impl LeaseBackend for MemoryBackend {
         };
         let mut renew = |renewal: &Renewal| {
             let name = &renewal.claim.name;
-            contents.faults.readable("renew", name)?;
             let answer = contents.decide(name, now, |it, found| it.renew(found, renewal, now, clock_us));
             let answer = answer.map_err(|e| self.no_token("renew", e).with_name(name))?;
-            contents.faults.reply("renew", name)?;
             Ok(match (answer, contents.revoked.get(&renewal.claim.owner)) {
                 (RenewAnswer::Lost(_), Some(revoked)) => RenewAnswer::Lost(revoked.clone()),
                 (answer, _) => answer,
@@ -216,16 +210,13 @@ impl LeaseBackend for MemoryBackend {
         let name = &request.claim.name;
         self.refuse_keep_for("release", request.keep_for, name)?;
         let mut contents = self.open("release")?;
-        contents.faults.readable("release", name)?;
         // Caller and store share one clock: its reading serves here.
         let now = request.sent_at;
         let Ok(released) =
             contents.decide(name, now, |it, found| Ok::<_, Infallible>(it.release(found, request, now)));
         if matches!(released, Released::Released) {
-            let reply = contents.faults.reply("release", name);
             drop(contents);
             self.wake_after_end(name, now);
-            reply?;
         } else {
             drop(contents);
             self.remove_entry(&request.claim);
@@ -236,7 +227,6 @@ impl LeaseBackend for MemoryBackend {
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let now = self.context.now();
         let contents = self.open("inspect")?;
-        contents.faults.readable("inspect", name)?;
         let inspection = contents.inspect(name, now);
         drop(contents);
         Ok(self.with_waiters(inspection))
@@ -277,7 +267,6 @@ impl Convert for MemoryBackend {
         self.profile.refuse(to)?;
         let now = self.context.now();
         let mut contents = self.open("convert")?;
-        contents.faults.readable("convert", &to.name)?;
         let Ok(grant) =
             contents.decide(&to.name, now, |it, found| Ok::<_, Infallible>(it.convert(found, from, to, now)));
         drop(contents);

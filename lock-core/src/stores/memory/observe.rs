@@ -10,7 +10,6 @@ impl Observe for MemoryBackend {
     async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
         let now = self.context.now();
         let contents = self.open("inspect")?;
-        names.iter().try_for_each(|name| contents.faults.readable("inspect", name))?;
         let found: Vec<_> = names.iter().map(|name| contents.inspect(name, now)).collect();
         drop(contents);
         Ok(found.into_iter().map(|inspection| self.with_waiters(inspection)).collect())
