@@ -36,19 +36,9 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
             "a job with several permits cannot be fenced: its token orders only the holders of its first permit. Use --permits 1, or an exclusive lease",
         ));
     }
-    // Under a permit, earlier releases used the name's own mark for `fence NAME`, and the permit's for `fence $LEASEHOLD_NAME`.
     if let Some(path) = &args.replace {
-        // A file keeps its mark, whichever meaning of the job's name it was created under.
-        let given = lease.given();
-        let is_permit = given != *lease && crate::context::job_env::lease(&given, token) == *lease;
-        let other =
-            if *lease == args.name && crate::context::job_env::has_permit_names() { &given } else { lease };
-        return replace(
-            path,
-            if is_permit && is_marked_by(path, other) { other } else { &args.name },
-            token,
-            quiet,
-        );
+        // A file that has its mark under the name of the job's permit keeps it there.
+        return replace(path, if is_marked_by(path, lease) { lease } else { &args.name }, token, quiet);
     }
     let in_job = InJob::new(target, quiet, move || crate::job::deadline::has_passed(token));
     in_job.ask(async |client| {
@@ -57,10 +47,7 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
         })?;
         let mut names = vec![lease];
         // A mark that the name already has stays in force. Any mark rejects the smallest token.
-        if *lease != args.name
-            && (crate::context::job_env::has_permit_names()
-                || fenced.advance(&args.name, Token::FIRST).await? != Fenced::Accepted)
-        {
+        if *lease != args.name && fenced.advance(&args.name, Token::FIRST).await? != Fenced::Accepted {
             names.push(&args.name);
         }
         for name in names {

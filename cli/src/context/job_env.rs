@@ -3,7 +3,6 @@
 use leasehold::{HoldMode, Lease, LeaseName, Token};
 
 use crate::context::values::token;
-use crate::output::excerpt::excerpt;
 use crate::output::exit::Failure;
 
 /// The job's lease in the store: `NAME#permit-K` under a permit.
@@ -12,8 +11,6 @@ pub(crate) const LEASE_VAR: &str = "LEASEHOLD_LEASE";
 pub(crate) const PERMITS_VAR: &str = "LEASEHOLD_PERMITS";
 /// `FINGERPRINT:NAME` of each run around the job, outermost first. Names are percent-encoded, and spaces separate the runs.
 pub(crate) const RUNS_VAR: &str = "LEASEHOLD_RUNS";
-/// Set to 1 by the user, it gives `LEASEHOLD_NAME` and `fence` under a permit the meaning that they had in release 4ac1830.
-const PERMIT_NAMES_VAR: &str = "LEASEHOLD_PERMIT_NAMES";
 
 fn var(name: &str) -> String {
     std::env::var(name).unwrap_or_default()
@@ -39,20 +36,6 @@ pub(crate) fn token_of_job() -> Result<Token, Failure> {
 /// The TTL of the enclosing run.
 pub(crate) fn ttl() -> Option<std::time::Duration> {
     var("LEASEHOLD_TTL_MS").parse().ok().map(std::time::Duration::from_millis)
-}
-
-pub(crate) fn has_permit_names() -> bool {
-    var(PERMIT_NAMES_VAR) == "1"
-}
-
-/// A value that was silently ignored would give concurrent jobs the same name.
-pub(crate) fn check_permit_names() -> Result<(), Failure> {
-    match &*var(PERMIT_NAMES_VAR) {
-        "" | "0" | "1" => Ok(()),
-        other => {
-            Err(Failure::usage(format_args!("{PERMIT_NAMES_VAR} must be 1 or 0, not {:?}", excerpt(other))))
-        }
-    }
 }
 
 /// The value of [`RUNS_VAR`] for a job under `lease`.

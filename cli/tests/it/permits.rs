@@ -10,42 +10,23 @@ use crate::common::{Bench, Ran, SOON, finish, finish_started};
 const LEASEHOLD: &str = env!("CARGO_BIN_EXE_leasehold");
 
 /// Runs the shell script `job`, whose `$0` is the program.
-fn run(bench: &Bench, permit_names: &str, args: &[&str], job: &str) -> Ran {
+fn run(bench: &Bench, args: &[&str], job: &str) -> Ran {
     let mut program = bench.program();
-    program.env("LEASEHOLD_PERMIT_NAMES", permit_names).arg("run").args(args);
+    program.arg("run").args(args);
     finish(program.args(["sh", "-ec", job, LEASEHOLD]))
 }
 
 #[test]
-fn permit_names_restore_the_older_name_and_marks() {
+fn steps_resume_under_a_limit_of_one() {
     let bench = Bench::new();
-    let under = |names, job| run(&bench, names, &["--limit=1", "j"], job);
-    let name = |names| under(names, "$0 check; printf %s $LEASEHOLD_NAME").stdout;
-    assert_eq!([name("1"), name("0"), name("")], ["j#permit-0", "j", "j"]);
-    assert_eq!(under("yes", "true").code, 64);
-
-    let stale = |args: &[&str]| bench.ran(&[&["fence", "--token", "2"], args].concat()).code;
-    assert_eq!([under("1", "$0 fence $LEASEHOLD_NAME").code, stale(&["j#permit-0"])], [0, 76]);
-    assert_eq!([under("1", "$0 fence j").code, stale(&["j"])], [0, 76]);
-    let replace = "$0 fence $LEASEHOLD_NAME --replace one";
-    assert_eq!([under("1", replace).code, under("0", replace).code], [0, 0]);
-    assert_eq!(stale(&["j#permit-0", "--replace", "one"]), 76);
-    let replace = "$0 fence $LEASEHOLD_NAME --replace two";
-    assert_eq!([under("0", replace).code, under("1", replace).code], [0, 0]);
-    assert_eq!(stale(&["j", "--replace", "two"]), 76);
-}
-
-#[test]
-fn steps_resume_under_a_limit_of_one_with_either_name() {
-    let bench = Bench::new();
-    let attempt = |names, end: &str| {
+    let attempt = |end: &str| {
         let job = format!("$0 step $LEASEHOLD_NAME k -- printf ran; {end}");
-        let ran = run(&bench, names, &["--limit=1", "--steps=a", "j"], &job);
+        let ran = run(&bench, &["--limit=1", "--steps=a", "j"], &job);
         (ran.code, ran.stdout)
     };
-    assert_eq!(attempt("1", "exit 3"), (3, "ran".into()));
-    assert_eq!(attempt("0", "$0 limit j 50 >&2"), (0, String::new()));
-    assert_eq!(attempt("0", "true"), (0, "ran".into()));
+    assert_eq!(attempt("exit 3"), (3, "ran".into()));
+    assert_eq!(attempt("$0 limit j 50 >&2"), (0, String::new()));
+    assert_eq!(attempt("true"), (0, "ran".into()));
 }
 
 #[test]
@@ -89,7 +70,7 @@ fn a_lock_that_is_named_like_a_slot_is_an_ordinary_one() {
         $0 run $LEASEHOLD_NAME true || [ $? = 64 ]
         ! $0 revoke --reason test --within 100ms $LEASEHOLD_NAME >&2";
     for name in ["feed#reader-1", "feed#permit-1"] {
-        let ran = run(&bench, "", &["--steps=a", name], job);
+        let ran = run(&bench, &["--steps=a", name], job);
         assert!(ran.code == 0 && ran.stderr.contains("must release it"), "{ran:?}");
         let listed: Value = serde_json::from_str(&ran.stdout).expect("JSON");
         assert_eq!(

@@ -146,10 +146,9 @@ impl Wrapper<'_> {
         store: &Store,
         spool: Option<&Spool>,
     ) -> Vec<(&'static str, Option<String>)> {
-        let name = if crate::context::job_env::has_permit_names() { lease.name() } else { &self.args.name };
         let mut environment = vec![
             ("LEASEHOLD_HELD", Some("1".to_owned())),
-            ("LEASEHOLD_NAME", Some(name.to_string())),
+            ("LEASEHOLD_NAME", Some(self.args.name.to_string())),
             (crate::context::job_env::LEASE_VAR, Some(lease.name().to_string())),
             (crate::context::job_env::RUNS_VAR, Some(crate::context::job_env::runs_with(lease))),
             ("LEASEHOLD_TOKEN", Some(lease.token().to_string())),

@@ -35,9 +35,6 @@ pub(super) fn check(args: &RunArgs) -> Result<(), Failure> {
     if args.permits > args.mode.limit {
         return Err(Failure::usage("--permits needs a --limit that is at least as large"));
     }
-    if args.mode.limit.is_some() {
-        crate::context::job_env::check_permit_names()?;
-    }
     if args.steps.is_some() && (args.mode.shared || args.mode.limit > Some(1)) {
         return Err(Failure::usage(
             "--steps needs an exclusive lease, or runs would skip and repeat each other's steps: remove --shared or --limit, and give each job its own name",
