@@ -7,7 +7,6 @@ use serde_json::json;
 use crate::context::connect::Target;
 use crate::context::timing::read;
 use crate::output::exit::{Ending, Exit, Failure};
-use crate::output::report::write_line;
 use crate::output::show::to_json_text;
 use crate::output::stdout::print;
 
@@ -48,13 +47,6 @@ async fn set_and_show(client: &LeaseClient, args: &LimitArgs) -> Result<Ending, 
         None => {}
     }
     let found = client.limit_of(name).await?;
-    if client.is_limit_ignored(name).await? {
-        write_line(&format!(
-            "leasehold: warning: a client of release 0.1.2 has used {name:?} since its limit was set. Such clients fail or exceed that limit: upgrade them"
-        ));
-    } else if args.limit == Some(0) {
-        write_line("leasehold: running jobs continue, and clients up to release 0.1.3 can still start jobs");
-    }
     print(match found {
         _ if args.json => to_json_text(&json!({
             "name": name.as_str(),

@@ -453,28 +453,6 @@ async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
 }
 
 #[tokio::test]
-async fn a_set_limit_survives_a_rewrite_by_an_earlier_release() -> Result<(), Error> {
-    for store in both_ways(manual) {
-        let client = store.client();
-        let (five, values) = (client.lock("n").limit(5), client.backend().facets().fenced.unwrap());
-        let record = name("leasehold:limit/n");
-        let held = five.clone().permits(5).acquire().await?;
-        client.set_limit(&name("n"), 2).await?;
-        let token = values.get(&record, "limit").await?.unwrap().token;
-        for limit in [2, 5] {
-            let released_form = format!(r#"{{"limit":{limit},"is_changing":false}}"#);
-            values.put(&record, "limit", released_form.as_bytes(), token).await?;
-            assert_eq!(client.limit_of(&name("n")).await?, Some((2, true)));
-            assert!(client.is_limit_ignored(&name("n")).await?);
-            assert_eq!(client.inspect_permits(&name("n")).await?.len(), 5);
-            assert!(five.try_acquire().await.unwrap_err().is_held());
-        }
-        held.complete().await?;
-    }
-    Ok(())
-}
-
-#[tokio::test]
 async fn a_fixed_read_lock_gets_its_whole_ttl_or_nothing() -> Result<(), Error> {
     let client = TestStore::new()?.exclusive_only().client();
     let short = client.lock("n").shared().ttl(S * 10).acquire().await?;

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
-use leasehold_core::{Error, HoldMode, Lease, Lock};
+use leasehold_core::{Error, Fenced, HoldMode, Lease, Lock, Token};
 use tokio::task::JoinHandle;
 
 use crate::support::{both_ways, manual, name};
@@ -143,21 +143,28 @@ async fn callers_can_move_to_a_new_limit_while_one_is_set() -> Result<(), Error>
 }
 
 #[tokio::test]
-async fn a_pause_and_the_callers_limit_survive_a_rewrite_by_an_earlier_release() -> Result<(), Error> {
-    for rewritten in
-        [r#"{"limit":1,"is_changing":false,"is_set":true}"#, r#"{"limit":4,"is_changing":false}"#]
-    {
-        let client = TestStore::new()?.client();
-        let (lock, record) = (client.lock("n").limit(4), name("leasehold:limit/n"));
-        lock.run(async |_| ()).await?;
-        client.set_limit(&name("n"), 0).await?;
-        let values = client.backend().facets().fenced.unwrap();
-        let stored = values.get(&record, "limit").await?.unwrap();
-        assert!(stored.value.starts_with(br#"{"limit":1,"is_changing":false,"is_set":true,"#));
-        values.put(&record, "limit", rewritten.as_bytes(), stored.token).await?;
-        assert!(lock.try_acquire().await.unwrap_err().is_held());
-        client.reset_limit(&name("n")).await?;
-        assert_eq!(client.limit_of(&name("n")).await?, Some((4, false)));
+async fn every_stored_form_of_a_limit_is_read_and_used() -> Result<(), Error> {
+    for (stored, expected) in [
+        (r#"{"limit":4,"is_changing":false}"#, (4, false)),
+        (r#"{"limit":2,"is_changing":false,"is_set":true,"lowered_from":4}"#, (2, true)),
+        (
+            r#"{"limit":2,"is_changing":false,"is_set":true,"is_paused":false,"was_overwritten":true}"#,
+            (2, true),
+        ),
+        (r#"{"limit":1,"is_changing":false,"is_set":true,"is_paused":true,"of_callers":4}"#, (0, true)),
+    ] {
+        for store in both_ways(manual) {
+            let client = store.client();
+            let values = client.backend().facets().fenced.unwrap();
+            let put =
+                values.put(&name("leasehold:limit/n"), "limit", stored.as_bytes(), Token::FIRST).await?;
+            assert_eq!(put, Fenced::Accepted);
+            assert_eq!(client.limit_of(&name("n")).await?, Some(expected), "{stored}");
+            match client.lock("n").limit(4).try_acquire().await {
+                Ok(_) => assert!(expected.0 > 0, "{stored}"),
+                Err(error) => assert!(expected.0 == 0 && error.is_held(), "{stored}: {error}"),
+            }
+        }
     }
     Ok(())
 }

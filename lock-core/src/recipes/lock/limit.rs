@@ -11,9 +11,6 @@
 //!
 //! Where [the store can](FencedStore::get_or_put), it writes a first limit itself, under the guard's next token. A lower token
 //! would not do: after a removal, one delayed write would then replace a limit that is in use.
-//!
-//! Earlier releases share the record, and drop the fields that they do not know when they write it. 4ac1830 knows `limit` and
-//! `is_changing`; 5e4a0d5 also `is_set` and `lowered_from`.
 
 use std::time::Duration;
 
@@ -30,7 +27,7 @@ use crate::{
 };
 
 const CURRENT: &str = Semaphore::LIMIT_KEY;
-/// A copy of the last limit that was set or reset, which restores the dropped fields of the other key.
+/// A copy of the last limit that was set or reset, which says whether its write is unconfirmed.
 const LAST_SET: &str = "set";
 /// How many turns at the guard a refused caller gives a waiter to store another limit. Other callers take turns too.
 /// They count from its arrival, so that its own wait for the guard does not make a try later.
@@ -38,7 +35,7 @@ const GUARD_TURNS: u32 = 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Limit {
-    /// One in a pause: 5e4a0d5 takes zero for corruption, and 4ac1830 for an idle semaphore.
+    /// One in a pause: the format has no limit of zero.
     limit: u32,
     is_changing: bool,
     /// It was [set](LeaseClient::set_limit), and applies whatever limit a caller gives.
@@ -47,15 +44,12 @@ pub(super) struct Limit {
     /// The earlier, higher limit, while permits above the current one may be held.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     lowered_from: Option<u32>,
-    /// It was set to zero. Always written, so its absence shows the write of an earlier release.
+    /// It was set to zero. Always written, as `is_set` is: 0.1.6 replaces a record without them by the last set limit.
     #[serde(default)]
     is_paused: bool,
     /// While it is set, the limit that callers gave before, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     of_callers: Option<u32>,
-    /// A client of 4ac1830 has written the record while the limit was set.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    was_overwritten: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reset: Option<Reset>,
     /// In the copy of the last set limit: the write of this or an earlier one may still be under way.
@@ -169,7 +163,7 @@ impl LimitRecord {
     }
 
     async fn read(&self) -> Result<Option<Limit>, BackendError> {
-        Ok(self.limit_in(self.get(CURRENT).await?).await?.map(|(limit, _)| limit))
+        Ok(self.parse(self.get(CURRENT).await?)?.map(|(limit, _)| limit))
     }
 
     async fn get(&self, key: &str) -> Result<Option<FencedValue>, BackendError> {
@@ -187,36 +181,12 @@ impl LimitRecord {
         }
     }
 
-    /// The limit that the `current` record stands for, and the bytes that an attempt compares.
-    async fn limit_in(&self, current: Option<FencedValue>) -> Result<Option<(Limit, Vec<u8>)>, BackendError> {
-        let Some((current, json, stored)) = self.parse(current)? else { return Ok(None) };
-        let lacks = |field: &str| json.get(field).is_none();
-        let is_partial = lacks("is_set") || (current.is_set && lacks("is_paused"));
-        let set = if is_partial { self.parse(self.get(LAST_SET).await?)? } else { None };
-        let limit = match set.map(|(set, ..)| set).filter(|set| set.is_set) {
-            Some(set) if lacks("is_set") => {
-                let span = set.span().max(current.limit);
-                let lowered_from = (span > set.limit).then_some(span);
-                Limit { lowered_from, was_overwritten: true, is_unconfirmed: false, ..set }
-            }
-            Some(set) if set.limit == current.limit => {
-                Limit { is_paused: set.is_paused, of_callers: set.of_callers, ..current }
-            }
-            _ => current,
-        };
-        Ok(Some((limit, stored)))
-    }
-
-    /// A stored limit, and the fields and bytes that it was read from.
-    fn parse(
-        &self,
-        value: Option<FencedValue>,
-    ) -> Result<Option<(Limit, serde_json::Value, Vec<u8>)>, BackendError> {
+    /// A stored limit, and the bytes that an attempt compares.
+    fn parse(&self, value: Option<FencedValue>) -> Result<Option<(Limit, Vec<u8>)>, BackendError> {
         let parse = |text: Vec<u8>| {
-            let json: serde_json::Value = serde_json::from_slice(&text).ok()?;
-            let limit = Limit::deserialize(&json).ok()?;
+            let limit: Limit = serde_json::from_slice(&text).ok()?;
             let numbers = [limit.limit, limit.span(), limit.without_override()];
-            numbers.iter().all(|number| (1..=Lock::LIMIT_MAX).contains(number)).then_some((limit, json, text))
+            numbers.iter().all(|number| (1..=Lock::LIMIT_MAX).contains(number)).then_some((limit, text))
         };
         value.map(|value| parse(value.value).ok_or_else(|| self.client.unreadable(&self.name))).transpose()
     }
@@ -229,7 +199,7 @@ impl LimitRecord {
         let (arrived, mut patient_until) = (self.client.now(), None);
         loop {
             let began = self.client.now();
-            let found = match self.limit_in(self.get_or_put(Limit::plain(caller.limit)).await?).await? {
+            let found = match self.parse(self.get_or_put(Limit::plain(caller.limit)).await?)? {
                 Some(stored) if stored.0.admits(caller) => return Ok(stored),
                 other => other.map(|(found, _)| found),
             };
@@ -252,7 +222,7 @@ impl LimitRecord {
                 }
             }
             if let Some(limit) = adopted? {
-                // If an earlier release has written it meanwhile, the attempt is outdated once more.
+                // If the stored bytes differ, the attempt is outdated once more.
                 return Ok((limit, limit.encoded()));
             }
             self.refuse_if_held(found, caller).await?;
@@ -481,7 +451,7 @@ impl LimitRecord {
 
     /// Whether only the mark keeps a delayed write from setting the limit.
     async fn is_unconfirmed(&self) -> Result<bool, BackendError> {
-        Ok(self.parse(self.get(LAST_SET).await?)?.is_some_and(|(set, ..)| set.is_unconfirmed))
+        Ok(self.parse(self.get(LAST_SET).await?)?.is_some_and(|(set, _)| set.is_unconfirmed))
     }
 
     /// Writes both keys for an operator.
@@ -534,13 +504,7 @@ impl LeaseClient {
         let set = |old: Option<Limit>| {
             let of_callers = old.and_then(Limit::given);
             let old = old.unwrap_or_default();
-            Some(Limit {
-                is_set: true,
-                is_paused: limit == 0,
-                of_callers,
-                was_overwritten: old.was_overwritten,
-                ..old.changed_to(limit.max(1))
-            })
+            Some(Limit { is_set: true, is_paused: limit == 0, of_callers, ..old.changed_to(limit.max(1)) })
         };
         LimitRecord::new(self, name)?.update(set).await
     }
@@ -568,12 +532,6 @@ impl LeaseClient {
     /// The backend's error, or a timeout.
     pub async fn limit_of(&self, name: &LeaseName) -> Result<Option<(u32, bool)>, BackendError> {
         Ok(self.stored_limit(name).await?.map(|limit| (limit.capacity(), limit.is_set)))
-    }
-
-    /// Whether a client that cannot follow the set limit of `name` has used the semaphore. Public for the CLI.
-    #[doc(hidden)]
-    pub async fn is_limit_ignored(&self, name: &LeaseName) -> Result<bool, BackendError> {
-        Ok(self.stored_limit(name).await?.is_some_and(|limit| limit.was_overwritten))
     }
 
     /// If `lease` is a permit, its index and the callers' limit, or one if that is unknown. A plain lock can have a name of the same form.
