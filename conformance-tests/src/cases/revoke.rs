@@ -130,6 +130,10 @@ pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<
     let revocation = |holders| b.client.revocation(holders, b.long_ttl(), BY, REASON);
     let first = reader(&a).acquire().await?;
     let mut pending = revocation(b.client.holders(&name).await?.holders);
+    // Release 0.1.6 also writes this copy, which a later reader must ignore.
+    let copy =
+        br#"{"format":1,"id":"a1","by":"alice","reason":"an update","within_ms":30000,"is_copy":true}"#;
+    b.fenced()?.put(&name, "leasehold/revoke", copy, first.token()).await?.accepted()?;
     pending.notify().await?;
     let later = reader(&b).acquire().await?;
     let heard = listening(&first);

@@ -76,7 +76,7 @@ pub(super) struct Written {
     pub(super) by: String,
     pub(super) reason: String,
     pub(super) within_ms: u64,
-    /// A copy for readers of earlier releases, which the others ignore.
+    /// 0.1.6 copies a request for single readers to their name. Listeners ignore the copy, which later readers would see too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_copy: bool,
     /// It is for an exclusive holder. Readers ignore it: they have the same token after a downgrade.

@@ -149,21 +149,18 @@ impl PendingRevoke {
         check_text(&self.reason)?;
         let (client, id) = (&self.client, OwnerId::random().to_hex());
         let notes = client.notes()?;
-        let text = |is_copy, is_exclusive| {
+        let text = |is_exclusive| {
             let (id, by, reason) = (id.clone(), self.by.clone(), self.reason.clone());
             let within_ms = crate::events::ms(self.within);
-            let written = Written { format: FORMAT, id, by, reason, within_ms, is_copy, is_exclusive };
+            let written = Written { format: FORMAT, id, by, reason, within_ms, is_copy: false, is_exclusive };
             serde_json::to_string(&written).unwrap_or_default()
         };
-        let (request, copy, exclusive) = (text(false, false), text(true, false), text(false, true));
-        let (mut told, mut shared) = (Ok(()), Vec::new());
+        let (request, exclusive) = (text(false), text(true));
+        let mut told = Ok(());
         for holder in &self.holders {
             let token = granted(&holder.view);
             if holder.is_reader() {
                 ReaderNotes::of(client, holder).put(REQUEST, request.clone(), token).await?;
-                if !shared.contains(&&holder.name) {
-                    shared.push(&holder.name);
-                }
                 continue;
             }
             let request = if holder.is_writer() { &exclusive } else { &request };
@@ -174,30 +171,10 @@ impl PendingRevoke {
                 told = Err(stale.into());
             }
         }
-        for name in shared {
-            if let Some(token) = self.token_of_copy(name).await? {
-                // If it is stale, only readers of earlier releases miss the request.
-                client
-                    .bounded("revoke", Effect::Unknown, notes.put(name, REQUEST, copy.as_bytes(), token))
-                    .await?;
-            }
-        }
         client.put_unfenced(&marker(), MARKER_KEY, id.as_bytes(), Token::FIRST).await?;
         // Counted from here: whoever hears it counts from before.
         (self.until, self.id) = (client.now() + self.within, id);
         told
-    }
-
-    /// The oldest token of the readers of `name`, if all who have it are asked. A later one would fence them out.
-    async fn token_of_copy(&self, name: &LeaseName) -> Result<Option<Token>, BackendError> {
-        let readers = self.client.lock_holders(name).await?.holders;
-        let oldest = readers.iter().map(|reader| granted(&reader.view)).min();
-        let is_asked = |reader: &Holder| {
-            self.holders.iter().any(|asked| asked.view.fingerprint == reader.view.fingerprint)
-        };
-        let are_all_asked =
-            readers.iter().filter(|reader| Some(granted(&reader.view)) == oldest).all(is_asked);
-        Ok(oldest.filter(|_| are_all_asked))
     }
 
     /// The holders that have not left.
@@ -218,15 +195,11 @@ impl PendingRevoke {
             let refusal = serde_json::from_slice::<Refusal>(text).ok()?;
             (refusal.id == self.id && check_text(&refusal.why).is_ok()).then_some(refusal.why)
         };
-        let mut beside = &holder.lease;
         if holder.is_reader() {
             let answer = ReaderNotes::of(&self.client, holder).get(ANSWER).await?;
-            if let Some(why) = answer.and_then(|text| why(text.as_bytes())) {
-                return Ok(Some(why));
-            }
-            beside = &holder.name;
+            return Ok(answer.and_then(|text| why(text.as_bytes())));
         }
-        Ok(self.client.note(beside, granted(&holder.view), ANSWER).await?.and_then(|text| why(&text)))
+        Ok(self.client.note(&holder.lease, granted(&holder.view), ANSWER).await?.and_then(|text| why(&text)))
     }
 
     /// Polls the store once.
