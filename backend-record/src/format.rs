@@ -181,12 +181,8 @@ pub(crate) struct Entry {
 
 impl Entry {
     const SHARED: &'static str = "/shared";
+    /// The ticket of an entry that 0.1.6 writes beside a [`Pause`]. It is no waiter.
     const PAUSE: &'static str = "pause";
-
-    /// A [`Pause`] for the releases that know none.
-    pub(crate) fn of_pause(expires_us: u64) -> Self {
-        Entry { ticket: Self::PAUSE.to_owned(), expires_us }
-    }
 
     /// What the tickets of the renewals of this reader's present countdown begin with.
     pub(crate) fn prefix_of(reader: &Reader) -> String {

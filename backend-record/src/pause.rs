@@ -9,7 +9,7 @@ use leasehold_core::backend::PauseRivals;
 use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind, async_trait};
 
 use crate::call::{Call, Client, Slot};
-use crate::format::{Data, Entry, META, MetaAndPauses, Pause, Queue};
+use crate::format::{META, MetaAndPauses, Pause};
 use crate::known_pauses::{Known, LENGTH_MAX, STORED_MAX};
 
 /// A call's first pause lasts for so many of its tries: one until it is written, one for the write, and one to spare.
@@ -17,8 +17,6 @@ const TRIES_PER_PAUSE: u32 = 3;
 /// A lease's TTL counts from before its acquire, which therefore pauses for at most this part of it.
 const TTL_PARTS: u32 = 8;
 const WRITES_MAX: u32 = 3;
-/// If so many pauses have not helped, the rivals may be of a release that knows none.
-const IGNORED_MAX: u32 = 2;
 
 /// The FNV-1a hash of the user's name, which a lock's slots, permits, gates and fenced values share. It is stored.
 fn lock_of(name: &LeaseName) -> u32 {
@@ -67,14 +65,10 @@ impl Call<'_> {
         let length = takes.saturating_mul(TRIES_PER_PAUSE << self.pauses.min(8)).min(LENGTH_MAX);
         // Its writes are no effect of the caller's operation.
         let (mut call, lock) = (self.clone(), lock_of(name));
-        if length.is_zero()
-            || !matches!(call.write_pause(lock, takes.min(length / 2), length).await, Ok(true))
+        if !length.is_zero()
+            && matches!(call.write_pause(lock, takes.min(length / 2), length).await, Ok(true))
         {
-            return;
-        }
-        self.pauses += 1;
-        if self.pauses > IGNORED_MAX && self.client.options.has_queue {
-            let _ = call.stop_released_clients(name, length).await;
+            self.pauses += 1;
         }
     }
 
@@ -112,19 +106,5 @@ impl Call<'_> {
             }
         }
         Ok(false)
-    }
-
-    /// Puts an entry at the head of the queue, which releases up to 0.1.4 take for a waiting writer.
-    async fn stop_released_clients(
-        &mut self,
-        name: &LeaseName,
-        length: Duration,
-    ) -> Result<(), BackendError> {
-        let mut queue: Slot<Queue> = self.read(Queue::key(name)).await?;
-        let lasts = length.saturating_add(self.client.options.tolerance());
-        let lasts_us = u64::try_from(lasts.as_micros()).unwrap_or(u64::MAX);
-        queue.data.entries.retain(Entry::is_waiter);
-        queue.data.entries.insert(0, Entry::of_pause(queue.timing.store_us.saturating_add(lasts_us)));
-        self.write(&mut queue, None).await.map(drop)
     }
 }

@@ -43,33 +43,9 @@ struct Server {
     requests: usize,
 }
 
-/// How one client differs from the others.
-#[derive(Clone, Copy, Default)]
-struct Peer {
+struct Link {
     /// Added to the server's round trip.
     detour: Duration,
-    /// As 0.1.4, it ignores the pauses in `meta`, and takes their queue entries for those of writers.
-    is_released: bool,
-}
-
-impl Peer {
-    fn sees(self, (version, bytes): (String, Vec<u8>)) -> (String, Vec<u8>) {
-        match self.is_released {
-            true => (version, String::from_utf8_lossy(&bytes).replace("\"pause", "\"unknown").into_bytes()),
-            false => (version, bytes),
-        }
-    }
-
-    fn writes(self, bytes: &[u8]) -> Vec<u8> {
-        match self.is_released {
-            true => String::from_utf8_lossy(bytes).replace("\"unknown", "\"pause").into_bytes(),
-            false => bytes.to_vec(),
-        }
-    }
-}
-
-struct Link {
-    peer: Peer,
     server: Arc<Mutex<Server>>,
     context: BackendContext,
     is_crowded: bool,
@@ -86,7 +62,7 @@ impl Link {
         &self,
         apply: impl FnOnce(&mut Server) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let round_trip = self.server.lock().round_trip + self.peer.detour;
+        let round_trip = self.server.lock().round_trip + self.detour;
         let result = {
             let mut server = self.server.lock();
             server.requests += 1;
@@ -110,7 +86,7 @@ impl Link {
             let mut count = 0;
             for &(key, expected, body) in writes {
                 if server.records.get(key).map(|(version, _)| version.as_str()) == expected {
-                    server.records.insert(key.to_owned(), (body.id.clone(), self.peer.writes(&body.bytes)));
+                    server.records.insert(key.to_owned(), (body.id.clone(), body.bytes.clone()));
                     count += 1;
                 }
             }
@@ -134,12 +110,9 @@ impl RecordStore for Link {
         let now_us = self.context.clock().unix_micros();
         let read = |server: &mut Server| match keys.iter().any(|key| Some(key.as_str()) == server.forbidden) {
             true => Err(StoreError::refused(ErrorKind::PermissionDenied, "not this name")),
-            false => Ok(keys
-                .iter()
-                .map(|key| {
-                    Reading::new(server.records.get(key).cloned().map(|it| self.peer.sees(it)), now_us)
-                })
-                .collect()),
+            false => {
+                Ok(keys.iter().map(|key| Reading::new(server.records.get(key).cloned(), now_us)).collect())
+            }
         };
         self.ask(read).await
     }
@@ -179,7 +152,8 @@ impl RecordStore for Link {
 
 struct Far {
     /// Of the clients that connect from now on.
-    peer: Peer,
+    /// Added to the server's round trip.
+    detour: Duration,
     server: Arc<Mutex<Server>>,
     options: Options,
     time: TestStore,
@@ -193,7 +167,7 @@ impl Far {
         let mut options = Options::new("far");
         (options.keys_per_read, options.keys_per_write, options.has_queue) = (batch, batch, batch > 1);
         let server = Arc::new(Mutex::new(Server { round_trip, ..Server::default() }));
-        Far { peer: Peer::default(), server, options, time: TestStore::on_tokio_clock() }
+        Far { detour: Duration::ZERO, server, options, time: TestStore::on_tokio_clock() }
     }
 
     async fn backend(&self) -> RecordBackend {
@@ -202,7 +176,7 @@ impl Far {
 
     async fn connect(&self) -> Result<RecordBackend, BackendError> {
         let (server, context) = (Arc::clone(&self.server), self.time.watchdog().context());
-        let peer = self.peer;
+        let detour = self.detour;
         let log_in = move || {
             let mut state = server.lock();
             let most = state.connections_max.unwrap_or(usize::MAX);
@@ -212,7 +186,7 @@ impl Far {
             (state.connections, state.logins) = (state.connections + 1, state.logins + 1);
             let is_crowded = state.connections > most / 2;
             std::future::ready(Ok(Link {
-                peer,
+                detour,
                 server: Arc::clone(&server),
                 context: context.clone(),
                 is_crowded,
@@ -313,7 +287,7 @@ async fn a_login_that_reports_its_answers_outlasts_the_timeouts() {
                 context.restart_timeouts(context.now());
             }
             server.lock().connections += 1;
-            Ok::<_, StoreError>(Link { peer: Peer::default(), server, context, is_crowded: false })
+            Ok::<_, StoreError>(Link { detour: Duration::ZERO, server, context, is_crowded: false })
         }
     };
     let connecting = RecordBackend::connect(far.options.clone(), context.clone(), log_in);

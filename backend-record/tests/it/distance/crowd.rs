@@ -71,9 +71,9 @@ async fn distant_readers_renew_in_time_with_single_reads() {
 #[tokio::test(start_paused = true)]
 async fn a_distant_reader_renews_among_near_ones() {
     let mut far = Far::queued(256);
-    far.peer.detour = MS * 500;
+    far.detour = MS * 500;
     let mut leases = far.readers(1, TTL).await;
-    far.peer.detour = Duration::ZERO;
+    far.detour = Duration::ZERO;
     for _ in 0..80 {
         leases.extend(far.readers(1, TTL).await);
         sleep(TTL / 3 / 80).await;

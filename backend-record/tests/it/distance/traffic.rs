@@ -9,15 +9,15 @@ use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 const SHORT_TTL: Duration = Duration::from_secs(6);
-const DISTANT: Peer = Peer { detour: Duration::from_millis(80), is_released: false };
+const DISTANT: Duration = Duration::from_millis(80);
 
-/// A distant client acquires, outlasts its TTL and releases, while three `near` ones take the lock in a loop. Returns
+/// A distant client acquires, outlasts its TTL and releases, while three near ones take the lock in a loop. Returns
 /// the number of their grants.
 #[allow(clippy::future_not_send)] // the tests have one thread
-async fn outlasts(far: &mut Far, near: Peer, mode: fn(Lock) -> Lock, wait: Duration) -> usize {
-    far.peer = near;
+async fn outlasts(far: &mut Far, mode: fn(Lock) -> Lock, wait: Duration) -> usize {
+    far.detour = Duration::ZERO;
     let clients = join_all((0..3).map(|_| far.client())).await;
-    far.peer = DISTANT;
+    far.detour = DISTANT;
     let lock = mode(far.client().await.lock("doc")).ttl(SHORT_TTL);
     let (is_over, grants) = (Cell::new(false), Cell::new(0));
     let traffic = join_all(clients.iter().map(async |client| {
@@ -44,21 +44,21 @@ async fn a_distant_reader_outlasts_near_ones_and_none_of_their_tries_is_refused(
     for batch in [1, 16] {
         let mut far = Far::new(MS, batch);
         far.options.has_queue = true;
-        let grants = outlasts(&mut far, Peer::default(), Lock::shared, Duration::ZERO).await;
+        let grants = outlasts(&mut far, Lock::shared, Duration::ZERO).await;
         assert!(grants > 800, "{grants} near grants in batches of {batch}");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_reader_joins_the_groups_of_near_ones() {
-    outlasts(&mut Far::new(MS, 1), Peer::default(), Lock::shared, TTL).await;
+    outlasts(&mut Far::new(MS, 1), Lock::shared, TTL).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_reader_gets_in_although_each_group_ends_before_it_can_join() {
     let (mut far, is_over) = (Far::new(MS, 1), Cell::new(false));
     let near = far.client().await.lock("doc").shared().ttl(SHORT_TTL * 2);
-    far.peer = DISTANT;
+    far.detour = DISTANT;
     let distant = far.client().await.lock("doc").shared().ttl(SHORT_TTL * 2);
     let traffic = async {
         while !is_over.get() {
@@ -78,15 +78,8 @@ async fn a_distant_reader_gets_in_although_each_group_ends_before_it_can_join() 
 
 #[tokio::test(start_paused = true)]
 async fn a_distant_waiter_gets_into_a_queue_that_keeps_changing() {
-    outlasts(&mut Far::new(MS, 16), Peer::default(), |lock| lock, TTL).await;
-    outlasts(&mut Far::new(MS, 16), Peer::default(), |lock| lock.limit(2), TTL).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_queue_entry_stops_the_readers_of_a_release_that_knows_no_pauses() {
-    let mut far = Far::new(MS, 16);
-    outlasts(&mut far, Peer { is_released: true, ..Peer::default() }, Lock::shared, TTL).await;
-    assert!(far.server.lock().records.contains_key("queue/doc"));
+    outlasts(&mut Far::new(MS, 16), |lock| lock, TTL).await;
+    outlasts(&mut Far::new(MS, 16), |lock| lock.limit(2), TTL).await;
 }
 
 #[tokio::test(start_paused = true)]
