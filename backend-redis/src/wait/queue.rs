@@ -1,7 +1,7 @@
 //! A waiter's entry in the queue of a name.
 //!
-//! Earlier releases announce a turn only on the name's channel, where every release wakes every subscriber. So a waiter
-//! listens there only if it may follow such a client: if it is first, or the waiter before it has no heartbeat.
+//! Where the server refuses heartbeats, a turn is announced only on the name's channel, where every release wakes every
+//! subscriber. So a waiter listens there only if it, or the waiter before it, has no heartbeat.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,4 @@
-//! What a queue costs the server, and how it is shared with clients of earlier releases.
+//! What a queue costs the server, and how it works without heartbeats.
 
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ async fn a_release_reaches_the_next_client_and_not_all() {
         let client = fixture.rival().await;
         clients.push((join(&client, TTL).await, client));
     }
-    assert_eq!(listeners(&fixture.server, &key("n", 'c')), 1, "only the first hears every release");
+    assert_eq!(listeners(&fixture.server, &key("n", 'c')), 0, "nobody hears every release");
     let inboxes = fixture.server.must(["PUBSUB", "CHANNELS", "lh:default:{\\?*"]);
     assert_eq!(inboxes.items().len(), 8);
     fixture.server.reset_stats();
@@ -93,22 +93,17 @@ async fn a_forced_release_reaches_the_inbox_of_the_first_waiter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_waiter_behind_a_client_without_an_inbox_hears_its_release() {
-    for is_old_queued in [false, true] {
-        let fixture = Fixture::new().await;
-        let server = &fixture.server;
-        grant(&fixture.backend, "n", LONG).await;
-        if is_old_queued {
-            server.must(["SET", &key("n", 'q'), &format!(";0123abcd{}", now_ms(server) + 5_900)]);
-        }
-        let (wanted, mut waiter) = join(&fixture.backend, TTL).await;
-        // What the scripts of 4ac1830 do.
-        let rest = queue(&fixture).split_off(if is_old_queued { ENTRY_BYTES } else { 0 });
-        server.must(["SET", &key("n", 'q'), &rest]);
-        server.must(["DEL", &key("n", 'l')]);
-        assert_eq!(server.must(["PUBLISH", &key("n", 'c'), &queue_ticket(&wanted.owner)]).integer(), Some(1));
-        assert!(is_notified(&mut waiter).await);
-    }
+async fn a_waiter_behind_an_entry_without_a_heartbeat_hears_its_release() {
+    let fixture = Fixture::new().await;
+    let server = &fixture.server;
+    grant(&fixture.backend, "n", LONG).await;
+    server.must(["SET", &key("n", 'q'), &format!(";0123abcd{}", now_ms(server) + 5_900)]);
+    let (wanted, mut waiter) = join(&fixture.backend, TTL).await;
+    // What a release does where heartbeats are refused.
+    server.must(["SET", &key("n", 'q'), &queue(&fixture).split_off(ENTRY_BYTES)]);
+    server.must(["DEL", &key("n", 'l')]);
+    assert_eq!(server.must(["PUBLISH", &key("n", 'c'), &queue_ticket(&wanted.owner)]).integer(), Some(1));
+    assert!(is_notified(&mut waiter).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -116,6 +111,7 @@ async fn a_distant_waiter_hears_such_a_release_before_its_first_refresh() {
     let fixture = Fixture::new().await;
     let (server, channel) = (&fixture.server, key("n", 'c'));
     grant(&fixture.backend, "n", LONG).await;
+    server.must(["SET", &key("n", 'q'), &format!(";0123abcd{}", now_ms(server) + 5_900)]);
     fixture.proxy.latency(Direction::ToClient, Duration::from_millis(300), Duration::ZERO);
     // A waiter that is not polled refreshes nothing.
     let (wanted, mut waiter) = join(&fixture.backend, TTL).await;
@@ -156,7 +152,7 @@ async fn idle_waiters_write_in_proportion_to_their_number() {
         let is_done = async || (requests() - refreshes >= ROUNDS * count).then_some(());
         idle(&mut waiters, until("all have refreshed", SOON, is_done)).await;
         let per_round = (size() - bytes) * count / (requests() - refreshes);
-        // Clients of 4ac1830 read the text alone.
+        // Where heartbeats are refused, a script reads the text alone.
         let (text, now) = (queue(&fixture), now_ms(server));
         let live = text.split(';').skip(1).filter(|entry| entry[8..].parse::<u64>().expect("a time") > now);
         assert_eq!(live.count() as u64, count, "{text} at {now}");

@@ -1,4 +1,4 @@
-//! What the shared suite cannot see of readers: their cost, their keys, and what earlier releases do to them.
+//! What the shared suite cannot see of readers: their cost and their keys.
 
 use std::time::Duration;
 
@@ -92,8 +92,8 @@ async fn a_wrong_hint_finds_the_grant_and_the_entry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_run_of_readers_is_woken_once_also_after_an_earlier_release() {
-    for is_old in [false, true] {
+async fn a_run_of_readers_is_woken_once_also_after_an_expiry() {
+    for has_expired in [false, true] {
         let fixture = Fixture::new().await;
         let (backend, server) = (&fixture.backend, &fixture.server);
         let (writer, mut waiters) = (grant(backend, "n", LONG).await, Vec::new());
@@ -103,22 +103,21 @@ async fn a_run_of_readers_is_woken_once_also_after_an_earlier_release() {
             waiters.push((backend.waiter(&wanted).await.expect("queued"), wanted));
         }
         server.reset_stats();
-        if is_old {
-            // What the script of 4ac1830 does.
+        if has_expired {
             server.must(["DEL", &key("n", 'l')]);
-            let queue = fixture.value(&key("n", 'q')).expect("a queue");
-            server.must(["PUBLISH", &key("n", 'c'), &queue[1..9]]);
         } else {
             release(backend, &writer).await;
+            assert!(is_notified(&mut waiters[0].0).await);
         }
-        for (waiter, wanted) in &mut waiters[..3] {
-            assert!(is_notified(waiter).await, "old: {is_old}");
+        granted(backend, &waiters[0].1).await;
+        for (waiter, wanted) in &mut waiters[1..3] {
+            assert!(is_notified(waiter).await, "expired: {has_expired}");
             granted(backend, wanted).await;
         }
         assert_eq!(
             server.calls("publish"),
-            if is_old { 3 } else { 4 },
-            "three readers, and the name's channel"
+            if has_expired { 2 } else { 4 },
+            "the readers that wait, and after a release the name's channel"
         );
         let Attempt::Held(seen) = attempt(backend, &waiters[4].1).await else { panic!("it passed a writer") };
         assert!(seen.is_behind_writer && seen.holder.is_some_and(|holder| holder.is_shared));
@@ -126,7 +125,7 @@ async fn a_run_of_readers_is_woken_once_also_after_an_earlier_release() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_last_reader_tells_a_writer_of_an_earlier_release() {
+async fn the_last_reader_tells_a_writer_without_a_heartbeat() {
     let fixture = Fixture::new().await;
     let (backend, server) = (&fixture.backend, &fixture.server);
     let mut old = Connection::tcp(server.addr()).expect("connected");

@@ -48,8 +48,8 @@ async fn a_refused_subscription_returns_when_the_password_file_follows() {
         };
         until("the old password is refused", TTL, is_refused).await;
         std::fs::write(&file, "n3w-s3cret").expect("own directory");
-        let listeners = || server.must(["PUBSUB", "NUMSUB", &key(protocol, 'c')]).items()[1].integer();
-        until("the waiter listens again", TTL, async || (listeners() == Some(1)).then_some(())).await;
+        let listeners = || server.must(["PUBSUB", "CHANNELS", "lh:default:{\\?*"]).items().len();
+        until("the waiter listens again", TTL, async || (listeners() == 1).then_some(())).await;
         grant(&backend, &format!("after-{protocol}"), TTL).await;
     }
 }

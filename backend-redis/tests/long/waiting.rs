@@ -114,13 +114,12 @@ async fn fifty_waiters_share_one_subscription() {
             })
         })
         .collect();
-    until("somebody waits", SOON, async || (fixture.server.calls("subscribe") > before + 1).then_some(()))
-        .await;
+    until("somebody waits", SOON, async || (fixture.server.calls("subscribe") > before).then_some(())).await;
     release(&rival, &held).await;
     for task in tasks {
         task.await.expect("no panic").expect("granted");
     }
-    assert_eq!(fixture.backend.channels(), 2, "the inbox, and the channel of the name");
+    assert_eq!(fixture.backend.channels(), 1, "the inbox");
     assert_eq!(fixture.backend.counters().subscription_connects, 1);
     // Nobody waits any more: the subscription is given up, and its connection with it.
     until("unsubscribed", TTL, async || (fixture.backend.channels() == 0).then_some(())).await;
@@ -144,11 +143,8 @@ async fn a_killed_subscription_comes_back() {
             woken_within(&mut waiter, SOON).await && woken_within(&mut other, SOON).await,
             "round {round}"
         );
-        let subscribed = || fixture.server.must(["PUBSUB", "NUMSUB", &key("n", 'c')]);
-        until("subscribed again", SOON, async || {
-            (subscribed().items()[1].integer() == Some(1)).then_some(())
-        })
-        .await;
+        let subscribed = || fixture.server.must(["PUBSUB", "CHANNELS", "lh:default:{\\?*"]).items().len();
+        until("subscribed again", SOON, async || (subscribed() == 1).then_some(())).await;
         // The bell of the return may come a moment after the server's own count.
         assert!(woken_within(&mut waiter, SOON).await, "round {round}: no look after the return");
         while woken_within(&mut waiter, Duration::from_millis(200)).await {}
@@ -175,9 +171,9 @@ async fn a_lease_that_vanishes_is_noticed_by_a_look() {
         client.acquire(&name("n"), &settings(), Wait::AtMost(TTL)).await.map(|lease| lease.token())
     });
     until("it is refused, and waits", SOON, async || {
-        let subscribed = fixture.server.must(["PUBSUB", "NUMSUB", &key("n", 'c')]);
+        let subscribed = fixture.server.must(["PUBSUB", "CHANNELS", "lh:default:{\\?*"]).items().len();
         let record = fixture.server.must(["GET", &key("n", 'l')]).text().unwrap_or_default();
-        (subscribed.items()[1].integer() == Some(1) && record.as_bytes().get(34) == Some(&b'+')).then_some(())
+        (subscribed == 1 && record.as_bytes().get(34) == Some(&b'+')).then_some(())
     })
     .await;
     let vanished = Instant::now();

@@ -88,7 +88,7 @@ if answer[1] == 'granted' and at then
   write_queue(KEYS[4], others)
   forget(KEYS[4], ticket)
 end
--- Earlier releases wake only the first waiter.
+-- After an expiry, nobody has woken the other readers.
 if is_first and redis.pcall('DEL', beside(KEYS[4], 't')) ~= 1 then
 --include notify.lua
   notify_readers(KEYS[4], others, 1)

@@ -2,7 +2,7 @@
 -- KEYS: lease, queue.
 -- ARGV: ticket, ttl of the entry in ms, the ID of the client's inbox, the waiter's note or an empty text; for permits, the terms of the request.
 -- Answers how long the holder or an earlier waiter blocks the name in ms: 0 if it is this waiter's turn, -1 for ever.
--- Then 1 if its turn may be announced on the name's channel only, because whoever precedes it may know no inboxes.
+-- Then 1 if its turn may be announced on the name's channel only, because it or its predecessor has no heartbeat.
 --include queue.lua
 
 local function entry(ticket, left)
@@ -22,7 +22,7 @@ elseif at or #queue >= longest then
   local left = plausible(redis.pcall('PTTL', last_sweep))
   if not left or ${ENTRY_TTL_MS} - left >= ARGV[2] / 6 then
     redis.pcall('SET', last_sweep, '', 'PX', '${ENTRY_TTL_MS}')
-    -- Copies the heartbeats into the text, which is all that clients of 4ac1830 read, and drops the dead entries.
+    -- Copies the heartbeats into the text, which is all that a script sees where they are refused, and drops the dead entries.
     local live = {}
     for other = 1, #queue, 22 do
       left = entry_left(KEYS[2], queue, other)
@@ -50,9 +50,8 @@ local record, terms = redis.call('GET', KEYS[1]), ARGV[5]
 if not record and at == 1 and not terms then
   return {0, 0}
 end
--- Whoever holds a record of readers knows inboxes.
 local is_open = not record or string.sub(record, -1) == ' '
-local is_told = has_heartbeat and at and (at > 1 and heartbeat_left(KEYS[2], queue, at - 22) or at == 1 and is_open)
+local is_told = has_heartbeat and at and (at == 1 or heartbeat_left(KEYS[2], queue, at - 22))
 local needs_channel = at and not is_told and 1 or 0
 if is_open and is_reader(ARGV[1]) then
   local writer = first_writer(KEYS[2], queue)

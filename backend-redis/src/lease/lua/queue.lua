@@ -1,6 +1,6 @@
 -- A queue is one text of 22 bytes per waiter: a semicolon, the ticket (8), the entry's expiry in ms since 1970 (13).
 -- A waiter also has a heartbeat: a key that it extends instead of rewriting the text, and that names its client's inbox.
--- Clients of 4ac1830 have none. Heartbeats are in the queue's slot but not declared, so every call on them may fail.
+-- Heartbeats are in the queue's slot but not declared, so every call on them may fail.
 -- A ticket also shows the waiter's mode (tickets.rs): a reader's begins with g to v, and one for permits with a capital.
 local queue_ms
 -- A script that has read the clock passes it first.
