@@ -1,4 +1,4 @@
-//! The metadata key that marks a reader's node. Older clients test only whether it is there.
+//! The metadata key that marks a reader's node.
 
 use leasehold_core::{AcquireRequest, BackendError, ErrorKind, HolderInfo, HolderInfoError, Mode};
 
@@ -8,16 +8,13 @@ const KEY: &str = "leasehold.shared";
 // One byte each, so that settling never makes the metadata too large.
 const UNSETTLED: &str = "u";
 const SETTLED: &str = "s";
-// Readers that are not settled, and held the name when a forced release kept it.
+// A reader that is not settled, and held the name when a forced release kept it.
 const UNSETTLED_HOLDER: &str = "h";
-const LEGACY_HOLDER: &str = "l";
 
 /// What a node's mark says about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Role {
     Writer,
-    /// A reader of an older version, which keeps a token of its own.
-    LegacyReader,
     /// A reader whose record does not have its group's token yet.
     Unsettled,
     /// A reader whose record has its group's token.
@@ -27,10 +24,10 @@ pub(crate) enum Role {
 impl Role {
     pub(crate) fn of(info: &HolderInfo) -> Self {
         match info.meta().find(|(key, _)| *key == KEY) {
-            None => Role::Writer,
             Some((_, UNSETTLED | UNSETTLED_HOLDER)) => Role::Unsettled,
             Some((_, SETTLED)) => Role::Settled,
-            Some(_) => Role::LegacyReader,
+            // Nobody shares a name with a node whose mark is unknown.
+            _ => Role::Writer,
         }
     }
 
@@ -40,7 +37,7 @@ impl Role {
 }
 
 fn with_mark(info: &HolderInfo, value: Option<&'static str>) -> Result<HolderInfo, HolderInfoError> {
-    if value.is_none() && !Role::of(info).is_reader() {
+    if value.is_none() && info.meta().all(|(key, _)| key != KEY) {
         return Ok(info.clone());
     }
     let meta = info.meta().filter(|(key, _)| *key != KEY).chain(value.map(|value| (KEY, value)));
@@ -68,13 +65,12 @@ pub(crate) fn settled(op: &'static str, info: &HolderInfo) -> Result<HolderInfo,
 
 /// The holder information of a reader that is not settled, and holds a name that is about to be kept.
 pub(crate) fn holding(op: &'static str, info: &HolderInfo) -> Result<HolderInfo, BackendError> {
-    let value = if Role::of(info) == Role::Unsettled { UNSETTLED_HOLDER } else { LEGACY_HOLDER };
-    with_mark(info, Some(value)).map_err(|_| too_large(op))
+    with_mark(info, Some(UNSETTLED_HOLDER)).map_err(|_| too_large(op))
 }
 
 /// Whether the mark proves that the reader was admitted.
 pub(crate) fn is_holding(info: &HolderInfo) -> bool {
-    info.meta().any(|pair| matches!(pair, (KEY, SETTLED | UNSETTLED_HOLDER | LEGACY_HOLDER)))
+    info.meta().any(|pair| matches!(pair, (KEY, SETTLED | UNSETTLED_HOLDER)))
 }
 
 /// The holder information as the holder gave it.

@@ -114,18 +114,15 @@ async fn racing_readers_are_never_refused_and_overlap_with_one_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reader_of_an_older_version_shares_the_name_and_keeps_its_record() {
+async fn a_node_with_an_unknown_mark_keeps_readers_out() {
     let fixture = Fixture::new().await;
     let (backend, operator) = (&fixture.backend, fixture.operator().await);
-    let old = grant(backend, "n", TTL).await;
+    grant(backend, "n", TTL).await;
     let path = format!("{}/{}", dir("n"), operator.children(&dir("n")).await[0]);
     let record = "leasehold-zk lease 1\n0\n0\n30000\n0\n7\n{\"meta\":{\"leasehold.shared\":\"1\"}}\n";
     operator.put(&path, record).await;
-    let (first, second) = (granted(backend, &shared()).await, granted(backend, &shared()).await);
-    let seen = backend.inspect(&name("n")).await.expect("an answer");
-    let shown: Vec<_> = seen.holders.iter().map(|holder| (holder.token, holder.is_shared)).collect();
-    assert_eq!(shown, [(token(7), true), (first.token, true), (first.token, true)]);
-    assert!(second.token == first.token && first.token > old.token);
+    assert!(matches!(attempt(backend, &shared()).await, Attempt::Held(_)));
+    assert_eq!(shown_tokens(backend).await, [token(7)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -258,26 +255,18 @@ async fn a_delayed_copy_does_not_revive_a_revoked_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_kept_name_shows_and_releases_its_unsettled_and_legacy_holders() {
+async fn a_kept_name_shows_and_releases_its_unsettled_holder() {
     let fixture = patient().await;
-    let (backend, operator) = (&fixture.backend, fixture.operator().await);
-    let mut readers = Vec::new();
-    for at in 0..3 {
-        readers.push(granted(backend, &shared()).await);
-        if at < 2 {
-            let path = format!("{}/{}", dir("n"), nodes(&operator).await[at]);
-            let record = String::from_utf8(operator.0.get_data(&path).await.unwrap().0).unwrap();
-            operator.put(&path, &record.replace(r#":"u""#, r#":"1""#)).await;
-        }
-    }
-    force(backend, readers[0].token, None, TTL).await;
+    let backend = &fixture.backend;
+    let first = granted(backend, &shared()).await;
+    // A reader that arrives after the floor was raised starts a token of its own, and writes nothing.
+    backend.raise_epoch().await.expect("raised");
+    let second = granted(backend, &shared()).await;
+    force(backend, first.token, None, TTL).await;
     queued(backend).await;
-    for at in 1..3 {
-        let holding: Vec<Token> = readers[at..].iter().map(|it| it.token).collect();
-        assert_eq!(shown_tokens(backend).await, holding);
-        force(backend, readers[at].token, None, TTL).await;
-        assert!(matches!(renew(backend, &readers[at]).await, RenewAnswer::Lost(_)));
-    }
+    assert_eq!(shown_tokens(backend).await, [second.token]);
+    force(backend, second.token, None, TTL).await;
+    assert!(matches!(renew(backend, &second).await, RenewAnswer::Lost(_)));
     let seen = backend.inspect(&name("n")).await.expect("an answer");
     assert_eq!((seen.holders.len(), seen.waiting), (0, Some(1)));
 }
