@@ -37,7 +37,6 @@ const HEAVY: &[(&str, Connections)] = &[
     ("model/permits_agree_with_the_model", [16, 16]),
     ("shared/waiters_are_served_in_arrival_order", [14, 14]),
     ("shared/leaving_writer_wakes_the_readers_behind_it", [12, 12]),
-    ("shared/mixed_contention_leaves_a_writer_alone", [16, 16]),
     ("semaphore/mixed_contention_keeps_the_limit", [16, 16]),
     // Three stalled clients and their rival.
     ("atomic/stalled_acquire_displaces_no_rival", [12, 16]),

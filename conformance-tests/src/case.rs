@@ -75,9 +75,7 @@ impl Need {
     pub const FIFO: Need = Need::Fault(Fault::Fifo);
     /// The store [grants permits](leasehold_core::Facets::grants_permits).
     pub const PERMITS: Need = Need::Fault(Fault::Permits);
-    /// [`Profile::shared`], with the order and the TTLs that it implies today. Earlier releases promised less, so a third
-    /// party's store is held to this only once it also declares [`Profile::reader_keep_for`], as every record store does, or
-    /// [grants permits](Need::PERMITS).
+    /// [`Profile::shared`], with the order and the TTLs that it implies.
     pub const NATIVE_READERS: Need = Need::Fault(Fault::NativeReaders);
     /// [`Need::NATIVE_READERS`] and [`Profile::joint_renewal`]: the store follows [`leasehold_core::ReaderList`].
     pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
@@ -169,12 +167,7 @@ impl Need {
                 declared(backend.facets().grants_permits, "the store does not grant permits itself")
             }
             Need::NATIVE_READERS => {
-                declared(profile.shared == Declared::Yes, "the store has no native shared mode")?;
-                let is_built_in = crate::shipped::LEAST.iter().any(|least| least.name == profile.name)
-                    || crate::shipped::Deployment::of(harness).is_some();
-                let why = "the store's shared mode may predate this rule, since it declares neither reader_keep_for nor grants_permits";
-                let is_current = profile.reader_keep_for == Declared::Yes || backend.facets().grants_permits;
-                declared(is_built_in || is_current, why)
+                declared(profile.shared == Declared::Yes, "the store has no native shared mode")
             }
             Need::READER_LIST => {
                 Need::NATIVE_READERS.met(harness, backend)?;

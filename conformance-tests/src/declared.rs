@@ -92,9 +92,8 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
         offered("minimum hold", profile.keep_for == Declared::Yes, &["config/keep_for_is_kept_or_refused"]),
     ]);
     // The client provides these without the store's help, so their absence is no limit.
-    let native: [(_, _, &[_]); 3] = [
+    let native: [(_, _, &[_]); 2] = [
         ("native shared mode", profile.shared, &["config/shared_mode_is_kept_or_refused"]),
-        ("native permit mode", profile.permits, &["config/permits_are_kept_or_refused"]),
         ("native queue mode", profile.queue, &["config/queue_is_kept_or_refused"]),
     ];
     for (word, declared, cases) in native {

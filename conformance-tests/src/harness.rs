@@ -125,12 +125,6 @@ pub trait Harness: Send + Sync + 'static {
     fn control(&self) -> &dyn ServerControl {
         &NoControl
     }
-
-    /// A list of skipped cases, as earlier releases required it. It skips nothing and fails nothing: skips
-    /// follow from the profile, the facets and the harness.
-    fn ignored(&self) -> &'static str {
-        ""
-    }
 }
 
 /// A store that is reached over TCP, directly or through a proxy.
@@ -160,7 +154,7 @@ pub trait OverTcp: Send + Sync {
         true
     }
 
-    /// Whether the client reconnects with backoff. Earlier releases did not ask for that, so `link/reconnects_back_off`
+    /// Whether the client reconnects with backoff. The case `link/reconnects_back_off`
     /// runs for a third party's harness only if this is true.
     fn reconnects_with_backoff(&self) -> bool {
         false

@@ -9,7 +9,7 @@ mod case;
 mod cases;
 pub mod checker;
 mod declared;
-mod earlier;
+mod emulating;
 pub mod endurance;
 mod failure;
 mod faulty;

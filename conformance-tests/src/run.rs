@@ -412,8 +412,6 @@ fn unavailable(arguments: &Arguments, harness: &dyn Harness, reason: &str, junit
 #[cfg(test)]
 mod groups;
 #[cfg(test)]
-mod lists;
-#[cfg(test)]
 mod output;
 #[cfg(test)]
 mod stalls;

@@ -30,7 +30,6 @@ type Connect = Box<dyn Fn(BackendContext) -> Connecting + Send + Sync>;
 pub struct Store {
     name: &'static str,
     connect: Connect,
-    ignored: &'static str,
     on_context_clock: bool,
     shared: bool,
     over_tcp: Result<AtAddress, &'static str>,
@@ -123,7 +122,6 @@ impl Store {
         Store {
             name,
             connect,
-            ignored: "",
             on_context_clock: false,
             shared: false,
             over_tcp,
@@ -279,13 +277,6 @@ impl Store {
         self
     }
 
-    /// Accepts a list of skipped cases, which is no longer needed. See [`Harness::ignored`].
-    #[must_use]
-    pub fn ignoring(mut self, list: &'static str) -> Self {
-        self.ignored = list;
-        self
-    }
-
     /// Declares that all expiry follows the context's clock. See [`Harness::on_context_clock`].
     #[must_use]
     pub fn on_context_clock(mut self) -> Self {
@@ -353,10 +344,6 @@ impl Harness for Store {
 
     fn control(&self) -> &dyn ServerControl {
         &*self.control
-    }
-
-    fn ignored(&self) -> &'static str {
-        self.ignored
     }
 }
 

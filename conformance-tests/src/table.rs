@@ -334,8 +334,8 @@ pub const CASES: &[Case] = cases! {
         => config::shipped_store_declares_its_least;
     "config/shared_mode_is_kept_or_refused" needs [] proven_by [UndeclaredIsGranted]
         => config::shared_mode_is_kept_or_refused;
-    "config/permits_are_kept_or_refused" needs [] proven_by [UndeclaredIsGranted]
-        => config::permits_are_kept_or_refused;
+    "config/permit_mode_is_refused" needs [] proven_by [UndeclaredIsGranted]
+        => config::permit_mode_is_refused;
     "config/queue_is_kept_or_refused" needs [] proven_by [UndeclaredIsGranted]
         => config::queue_is_kept_or_refused;
     "config/keep_for_is_kept_or_refused" needs [] proven_by [KeepForNotRefused]
@@ -495,10 +495,10 @@ pub const CASES: &[Case] = cases! {
         => permits::release_wakes_every_waiter_that_fits;
     "semaphore/lone_permit_costs_two_calls" needs [Fenced, Need::PERMITS] proven_by [ModesAreEmulated]
         => permits::lone_permit_costs_two_calls;
-    "semaphore/earlier_callers_share_limit_and_queue" needs [Fenced, Need::PERMITS, Need::FIFO] proven_by [PermitsIgnoreTheGate, PermitsIgnoreHolders]
-        => versions::earlier_callers_share_limit_and_queue;
+    "semaphore/emulating_callers_share_limit_and_queue" needs [Fenced, Need::PERMITS, Need::FIFO] proven_by [PermitsIgnoreTheGate, PermitsIgnoreHolders]
+        => mixed_permits::emulating_callers_share_limit_and_queue;
     "semaphore/mixed_contention_keeps_the_limit" needs [Fenced, Need::PERMITS] proven_by [PermitsIgnoreHolders]
-        => versions::mixed_contention_keeps_the_limit;
+        => mixed_permits::mixed_contention_keeps_the_limit;
     "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderKeepsItsLongerTtl]
         => shared::readers_and_writers_exclude_each_other;
     "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]
@@ -537,12 +537,6 @@ pub const CASES: &[Case] = cases! {
         => reader_list::forced_release_ends_the_named_reader;
     "shared/forced_reader_keeps_writers_out" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
         => reader_list::forced_reader_keeps_writers_out;
-    "shared/earlier_clients_take_turns_with_readers" needs [Fenced, Need::READER_LIST] proven_by [WriterIgnoresReaders]
-        => versions::earlier_clients_take_turns_with_readers;
-    "shared/reader_joins_an_earlier_group" needs [Fenced, Need::READER_LIST] proven_by [RefusalTellsNothing]
-        => versions::reader_joins_an_earlier_group;
-    "shared/mixed_contention_leaves_a_writer_alone" needs [Fenced, Need::READER_LIST] proven_by [WriterIgnoresReaders]
-        => versions::mixed_contention_leaves_a_writer_alone;
 
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]
         => model::random_calls_agree_with_the_model;

@@ -88,25 +88,12 @@ pub(crate) async fn shared_mode_is_kept_or_refused(bench: Bench) -> Result<(), F
     Ok(())
 }
 
-/// If the profile declares `permits`, no more than the requested number are granted; otherwise they are rejected as
-/// unsupported.
-pub(crate) async fn permits_are_kept_or_refused(bench: Bench) -> Result<(), Failed> {
-    let (a, b) = bench.pair().await?;
-    let permit = |node: &Node, name| {
-        let mut request = node.request(name, node.long_ttl());
-        request.mode = Mode::Permit { of: 2 };
-        request
-    };
-    let name = bench.name();
-    if a.profile().permits == Declared::No {
-        return undeclared(&a, &permit(&a, &name)).await;
-    }
-    let first = a.granted(&permit(&a, &name)).await?;
-    b.granted(&permit(&b, &name)).await?;
-    take!(b.attempt(&permit(&b, &name)).await?, Attempt::Held(_) => (), "expected `Held` for a third permit of two, got");
-    a.release(&first.claim()).await?;
-    b.granted(&permit(&b, &name)).await?;
-    Ok(())
+/// [`Mode::Permit`] only describes a waiter, so a request for it is rejected as unsupported.
+pub(crate) async fn permit_mode_is_refused(bench: Bench) -> Result<(), Failed> {
+    let a = bench.node().await?;
+    let mut request = a.request(&bench.name(), a.long_ttl());
+    request.mode = Mode::Permit { of: 2 };
+    undeclared(&a, &request).await
 }
 
 /// If the profile declares `queue`, queued requests are granted in order; otherwise they are rejected as unsupported.

@@ -24,6 +24,7 @@ pub(crate) mod large;
 pub(crate) mod link;
 pub(crate) mod lock;
 pub(crate) mod migrate;
+pub(crate) mod mixed_permits;
 pub(crate) mod model;
 pub(crate) mod movable;
 pub(crate) mod mutex;
@@ -42,7 +43,6 @@ pub(crate) mod semaphore;
 pub(crate) mod shared;
 pub(crate) mod skew;
 pub(crate) mod store_rules;
-pub(crate) mod versions;
 pub(crate) mod wait;
 pub(crate) mod waiters;
 

@@ -9,7 +9,6 @@ use leasehold_core::{
 
 use super::movable::{has_no_token, last_of, of};
 use crate::case::{check, take};
-use crate::shipped::Deployment;
 use crate::{Bench, Failed, Node};
 
 /// The shared request of a fresh owner.
@@ -289,9 +288,6 @@ pub(crate) async fn forced_reader_keeps_writers_out(bench: Bench) -> Result<(), 
     let has_expired =
         async || Ok::<_, Failed>(b.store_inspect(&name).await?.holders.is_empty().then_some(()));
     bench.until("the other reader expires", a.ttl() * 2 + b.profile().expiry_lag, has_expired).await?;
-    // The suite of 0.1.4 let a third party's store admit this reader.
-    if Deployment::of(bench.store()).is_some() {
-        take!(b.attempt(&reader(&b, &name, b.ttl())).await?, Attempt::Held(_) => (), "expected a kept name to refuse a reader after the last one's expiry, got");
-    }
+    take!(b.attempt(&reader(&b, &name, b.ttl())).await?, Attempt::Held(_) => (), "expected a kept name to refuse a reader after the last one's expiry, got");
     is_only_kept(&first).await
 }

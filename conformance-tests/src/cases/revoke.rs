@@ -13,7 +13,6 @@ use tokio::task::JoinHandle;
 use super::SOON;
 use super::lock::lock;
 use crate::case::{check, take};
-use crate::earlier::earlier_node;
 use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
@@ -166,29 +165,25 @@ pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<
     Ok(())
 }
 
-/// Forcing out a reader that neither renews nor releases lets a writer in at once, whether the reader is native or emulated.
+/// Forcing out a reader that neither renews nor releases lets a writer in at once.
 pub(crate) async fn forcing_a_dead_reader_admits_a_writer(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
-    let has_both = a.profile().shared == Declared::Yes && a.profile().joint_renewal == Declared::Yes;
-    let emulating = if has_both { Some(earlier_node(&bench).await?) } else { None };
-    for node in [Some(&a), emulating.as_ref()].into_iter().flatten() {
-        let name = bench.name();
-        let dead = lock(node, &name).shared().acquire().await?;
-        node.store.set(Op::Renew, Fate::DropRequest);
-        let writer = lock(&b, &name);
-        let early = answered(bench.flowing(writer.try_acquire()).await)?;
-        dead.check()?;
-        check!(matches!(early, Err(Error::Held { .. })), "expected `Held` beside a reader, got {early:?}");
+    let name = bench.name();
+    let dead = lock(&a, &name).shared().acquire().await?;
+    a.store.set(Op::Renew, Fate::DropRequest);
+    let writer = lock(&b, &name);
+    let early = answered(bench.flowing(writer.try_acquire()).await)?;
+    dead.check()?;
+    check!(matches!(early, Err(Error::Held { .. })), "expected `Held` beside a reader, got {early:?}");
 
-        let holders = b.client.holders(&name).await?.holders;
-        let forced = b.client.revocation(holders, b.long_ttl(), BY, REASON).force(Duration::ZERO).await?;
-        check!(matches!(forced, Released::Released), "expected `Released` for the reader, got {forced:?}");
-        let writer = writer.wait(SOON * 2);
-        let next = bench.flowing(writer.acquire()).await?;
-        check!(next.token() > dead.token(), "expected a token above that of {dead:?}, got {next:?}");
-        next.complete().await?;
-        node.store.set(Op::Renew, Fate::Pass);
-    }
+    let holders = b.client.holders(&name).await?.holders;
+    let forced = b.client.revocation(holders, b.long_ttl(), BY, REASON).force(Duration::ZERO).await?;
+    check!(matches!(forced, Released::Released), "expected `Released` for the reader, got {forced:?}");
+    let writer = writer.wait(SOON * 2);
+    let next = bench.flowing(writer.acquire()).await?;
+    check!(next.token() > dead.token(), "expected a token above that of {dead:?}, got {next:?}");
+    next.complete().await?;
+    a.store.set(Op::Renew, Fate::Pass);
     Ok(())
 }
 

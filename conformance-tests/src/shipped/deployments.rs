@@ -103,14 +103,13 @@ const DEPLOYMENTS: &[Deployment] = &[
 impl Deployment {
     /// Whether the harness belongs to this repository.
     ///
-    /// A third party's harness may have the name of one that does. It is told apart by its package, by its list of skipped
-    /// cases, which earlier releases required, or by having neither fault hooks nor a server of its own.
+    /// A third party's harness may have the name of one that does. It is told apart by its package, or by
+    /// having neither fault hooks nor a server of its own.
     pub(crate) fn is_ours(harness: &dyn Harness) -> bool {
         let workspace = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).parent();
         let package = std::env::var_os("CARGO_MANIFEST_DIR").map(std::path::PathBuf::from);
         let folder = package.as_deref().and_then(std::path::Path::parent);
         workspace.zip(folder).is_some_and(|(root, folder)| folder == root || folder == root.join("dev"))
-            && harness.ignored().is_empty()
             && (harness.is_required() || harness.fault().is_some())
     }
 
@@ -152,7 +151,7 @@ mod tests {
     use crate::Store;
 
     /// A memory backend without hooks, under the name of the SQLite harness.
-    struct Diminished(&'static str);
+    struct Diminished;
 
     #[async_trait]
     impl Harness for Diminished {
@@ -167,16 +166,12 @@ mod tests {
         fn is_required(&self) -> bool {
             true
         }
-
-        fn ignored(&self) -> &'static str {
-            self.0
-        }
     }
 
     #[test]
     fn a_built_in_deployment_fails_without_a_facet_or_a_hook() {
-        let deployment = Deployment::of(&Diminished("")).expect("it is built in");
-        let presence = Presence::of(Arc::new(Diminished("")), Duration::from_secs(60));
+        let deployment = Deployment::of(&Diminished).expect("it is built in");
+        let presence = Presence::of(Arc::new(Diminished), Duration::from_secs(60));
         let why = deployment.check(&presence).expect_err("it has lost something");
         assert!(why.contains("Examine is absent") && why.contains("no hook for LoseRecord"), "{why}");
         assert!(!why.contains("Movable"), "{why}");
@@ -184,7 +179,6 @@ mod tests {
 
     #[test]
     fn a_third_party_may_use_the_name_of_a_built_in_deployment() {
-        assert!(Deployment::of(&Diminished("link/short_cuts_lose_nothing\n")).is_none());
         let store = Store::new("memory", |context| async { Ok(MemoryBackend::new(context)) });
         assert!(Deployment::of(&store).is_none());
     }

@@ -85,7 +85,7 @@ fn a_hook_that_fails_or_holds_nothing_back_is_a_harness_error() {
 }
 
 #[test]
-fn a_harness_of_an_earlier_release_is_not_held_to_backoff() {
+fn a_harness_that_declares_no_backoff_is_not_held_to_backoff() {
     const CASE: &str = "link/reconnects_back_off";
     let server = server::start().expect("a server");
     let eager = |context: BackendContext, addr| async move {

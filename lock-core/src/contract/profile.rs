@@ -122,8 +122,6 @@ pub struct Profile {
     pub durability: Durability,
     /// Whether [`Mode::Shared`] is supported.
     pub shared: Declared,
-    /// Whether [`Mode::Permit`] is supported.
-    pub permits: Declared,
     /// Whether several clients can renew and release a grant that was acquired with [`AcquireRequest::is_joint`], given its
     /// owner ID. The grant must not depend on any of their connections, and a renewal with the same TTL must never shorten
     /// it. [`Lock::shared`](crate::Lock::shared) needs this or [`Profile::shared`].
@@ -175,7 +173,6 @@ impl Profile {
             wait: WaitMode::Poll,
             durability: Durability::Process,
             shared: Declared::No,
-            permits: Declared::No,
             joint_renewal: Declared::No,
             queue: Declared::No,
             keep_for: Declared::Yes,
@@ -287,8 +284,7 @@ impl Profile {
         self.refuse_ttl(request.store_ttl).map_err(|e| e.with_name(&request.name))?;
         let what = match (request.mode, request.admission) {
             (Mode::Shared, _) if self.shared == Declared::No => "shared leases",
-            (Mode::Permit { .. }, _) if self.permits == Declared::No => "permits (semaphores)",
-            (Mode::Permits(_), _) => "permits (semaphores)",
+            (Mode::Permit { .. } | Mode::Permits(_), _) => "permits (semaphores)",
             (_, Admission::Queue) if self.queue == Declared::No => "a queue of waiters",
             _ => return Ok(()),
         };

@@ -1,4 +1,5 @@
-//! Clients that use a store's modes, beside earlier ones that assemble readers and permits from exclusive leases.
+//! Clients that the store grants permits to, beside those that assemble them from exclusive leases. Redis has both kinds
+//! where only some logins may use undeclared keys.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,12 +12,11 @@ use super::join::{Position, join_lock};
 use super::lock::lock;
 use super::wait::still_waiting;
 use crate::case::check;
-use crate::earlier::earlier_node;
-use crate::failure::{answered, check_if_answered};
-use crate::history::Action;
+use crate::emulating::emulating_node;
+use crate::failure::answered;
 use crate::{Bench, Failed, Node};
 
-/// An earlier client notifies nobody of some changes, which waiters then find within 2 s.
+/// An emulating client notifies nobody of some changes, which waiters then find within 2 s.
 const NOTICED: Duration = SOON.saturating_mul(5);
 /// How often each task of a contention takes its lock, and for how long.
 const ROUNDS: usize = 4;
@@ -44,47 +44,6 @@ async fn served(bench: &Bench, what: &str, task: Waiting) -> Result<Lease, Faile
     Ok(task.await??)
 }
 
-/// Readers and the writers of earlier clients exclude each other, and everybody gets a turn.
-pub(crate) async fn earlier_clients_take_turns_with_readers(bench: Bench) -> Result<(), Failed> {
-    let (new, old) = (bench.node().await?, earlier_node(&bench).await?);
-    let name = bench.name();
-    let reader = lock(&new, &name).shared().try_acquire().await?;
-    is_refused(&bench, &lock(&old, &name), "an earlier writer beside a reader").await?;
-    let writing = waiting(&bench, lock(&old, &name)).await?;
-    let token = reader.token();
-    reader.complete().await?;
-    let writer = served(&bench, "the earlier writer is granted", writing).await?;
-    check!(writer.token() > token, "expected a token above the reader's {token}, got {writer:?}");
-
-    let reading = waiting(&bench, lock(&new, &name).shared()).await?;
-    writer.complete().await?;
-    let reader = served(&bench, "the reader is granted", reading).await?;
-    let reading = waiting(&bench, lock(&old, &name).shared()).await?;
-    reader.complete().await?;
-    let reader = served(&bench, "the earlier reader is granted", reading).await?;
-    let writing = waiting(&bench, lock(&new, &name)).await?;
-    reader.complete().await?;
-    Ok(served(&bench, "the writer is granted", writing).await?.complete().await?)
-}
-
-/// A reader joins the group of an earlier client's readers, and keeps writers out after they have left.
-pub(crate) async fn reader_joins_an_earlier_group(bench: Bench) -> Result<(), Failed> {
-    let (new, old) = (bench.node().await?, earlier_node(&bench).await?);
-    let name = bench.name();
-    let first = lock(&old, &name).shared().try_acquire().await?;
-    let second = answered(bench.flowing(lock(&new, &name).shared().try_acquire()).await)?;
-    let second = second.map_err(|e| Failed::new(format!("expected a reader to join the group, got {e}")))?;
-    let token = first.token();
-    check!(second.token() == token, "expected the group's token {token}, got {second:?}");
-    first.complete().await?;
-    old.refused(&name, old.ttl()).await?;
-    new.refused(&name, new.ttl()).await?;
-    second.complete().await?;
-    let next = old.is_free(&name).await?;
-    let message = format!("expected a writer's token above {token} after the last reader, got {next:?}");
-    check_if_answered(&bench, Action::Release, next > Some(token), &message)
-}
-
 /// One order of the two kinds of callers: `first` waits for both permits, and `later` for one.
 async fn take_turns(bench: &Bench, name: &LeaseName, first: &Node, later: &Node) -> Result<(), Failed> {
     let (of_first, of_later) = (lock(first, name).limit(2), lock(later, name).limit(2));
@@ -94,7 +53,7 @@ async fn take_turns(bench: &Bench, name: &LeaseName, first: &Node, later: &Node)
     let both = join_lock(bench, Position::FirstForPermits(first, name), of_first.permits(2)).await?;
     let [freed, kept] = held;
     freed.complete().await?;
-    // An earlier client takes each entry of the queue for a waiter that needs one permit.
+    // An emulating client takes each entry of the queue for a waiter that needs one permit.
     is_refused(bench, &of_later, "a caller behind a waiter").await?;
     let one = waiting(bench, of_later).await?;
     kept.complete().await?;
@@ -105,10 +64,10 @@ async fn take_turns(bench: &Bench, name: &LeaseName, first: &Node, later: &Node)
 }
 
 /// Callers that take permits one by one share one limit and one queue with those that the store grants them to.
-pub(crate) async fn earlier_callers_share_limit_and_queue(bench: Bench) -> Result<(), Failed> {
-    let (new, old) = (bench.node().await?, earlier_node(&bench).await?);
-    take_turns(&bench, &bench.name(), &old, &new).await?;
-    take_turns(&bench, &bench.name(), &new, &old).await
+pub(crate) async fn emulating_callers_share_limit_and_queue(bench: Bench) -> Result<(), Failed> {
+    let (native, emulating) = (bench.node().await?, emulating_node(&bench).await?);
+    take_turns(&bench, &bench.name(), &emulating, &native).await?;
+    take_turns(&bench, &bench.name(), &native, &emulating).await
 }
 
 /// What the tasks of a contention have seen.
@@ -153,25 +112,12 @@ async fn contend(bench: &Bench, room: u32, locks: Vec<(&Node, Lock, u32)>) -> Re
     Ok(())
 }
 
-/// Under contention between clients of both kinds, a writer is always alone and everybody is served.
-pub(crate) async fn mixed_contention_leaves_a_writer_alone(bench: Bench) -> Result<(), Failed> {
-    /// A writer weighs as much as all readers together.
-    const READERS: u32 = 4;
-    let (new, old) = (bench.node().await?, earlier_node(&bench).await?);
-    let (name, mut locks) = (bench.name(), Vec::new());
-    for node in [&new, &old] {
-        let reader = (node, lock(node, &name).shared(), 1);
-        locks.extend([reader.clone(), reader, (node, lock(node, &name), READERS)]);
-    }
-    contend(&bench, READERS, locks).await
-}
-
 /// Under contention between callers of both kinds, the limit holds and everybody is served.
 pub(crate) async fn mixed_contention_keeps_the_limit(bench: Bench) -> Result<(), Failed> {
     const LIMIT: u32 = 3;
-    let (new, old) = (bench.node().await?, earlier_node(&bench).await?);
+    let (native, emulating) = (bench.node().await?, emulating_node(&bench).await?);
     let (name, mut locks) = (bench.name(), Vec::new());
-    for node in [&new, &old] {
+    for node in [&native, &emulating] {
         locks.extend([1, 2, 1].map(|count| (node, lock(node, &name).limit(LIMIT).permits(count), count)));
     }
     contend(&bench, LIMIT, locks).await
