@@ -105,7 +105,7 @@ fn a_waiter_that_joined_under_an_earlier_limit_causes_no_mismatch() {
 }
 
 #[test]
-fn permits_keep_their_order_beside_released_clients_and_changed_limits() {
+fn permits_keep_their_order_beside_emulating_clients_and_changed_limits() {
     for seed in [2_360, 9_014, 10_259] {
         passes(Scenario::Waiting, seed..seed + 1);
     }
@@ -164,7 +164,7 @@ fn a_collector_keeps_no_reader_out_and_its_leases_soon_end_after_a_crash() {
 }
 
 #[test]
-fn a_distant_reader_gets_in_between_the_brief_groups_of_a_released_client() {
+fn a_distant_reader_gets_in_between_brief_groups() {
     passes(Scenario::WaitingRecords, 179_878_425_709_559..179_878_425_709_560);
 }
 
@@ -199,7 +199,7 @@ fn a_burst_of_callers_with_the_wrong_limit_is_refused_in_time() {
 }
 
 #[test]
-fn a_released_client_leaves_its_limit_in_use_until_a_native_waiter_wakes() {
+fn an_emulating_client_leaves_its_limit_in_use_until_a_native_waiter_wakes() {
     let counts = passes(Scenario::Waiting, 179_918_858_899_997..179_918_858_899_998);
     assert_eq!(counts.of("limit kept by a waiter that was not woken"), 1);
 }

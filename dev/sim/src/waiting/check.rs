@@ -51,7 +51,7 @@ pub(super) struct Bounds {
     pub(super) is_fifo: bool,
     modes: Modes,
     grants_permits: bool,
-    /// For how much longer a permit may be unused: a released client's release does not wake a native waiter.
+    /// For how much longer a permit may be unused: an emulating client's release does not wake a native waiter.
     unannounced: u64,
 }
 
@@ -164,9 +164,6 @@ fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
         } else if overlaps {
             ensure!(before.token == hold.token, at, "tokens: {other} and {request} read with two tokens");
             Counts::add("readers overlapped");
-            if request.is_native && !other.is_native {
-                Counts::add("native reader joined a group");
-            }
         }
     }
     if request.kind == Kind::Permit {
@@ -440,7 +437,7 @@ impl Liveness<'_> {
             })
     }
 
-    /// Whether a released client has just held a permit under another limit, and its release has not woken a native waiter.
+    /// Whether an emulating client has just held a permit under another limit, and its release has not woken a native waiter.
     /// That waiter's entry keeps the other limit in use until it wakes.
     fn is_limit_kept_by_sleeper(&self, request: &Request) -> bool {
         self.rivals(request).any(|old| {
@@ -485,9 +482,7 @@ impl Liveness<'_> {
     fn has_conflict(&self, request: &Request, is_present: impl Fn(&Request) -> bool) -> bool {
         let mut rivals = self.rivals(request).filter(|other| is_present(other));
         match request.kind {
-            Kind::Reader => {
-                rivals.any(|other| other.kind != Kind::Reader || self.takes_turns(request, other))
-            }
+            Kind::Reader => rivals.any(|other| other.kind != Kind::Reader),
             // A waiter that has just been served counts twice, until it has left the queue.
             Kind::Permit => {
                 let needs = |other: &Request| other.permits * if other.is_try() { 1 } else { 2 };
@@ -496,18 +491,6 @@ impl Liveness<'_> {
                     > limits.into_iter().fold(request.limit, u32::min)
             }
             _ => rivals.next().is_some(),
-        }
-    }
-
-    /// Whether one of two readers is of a released client, and `other` looks like a writer to `reader`.
-    fn takes_turns(&self, reader: &Request, other: &Request) -> bool {
-        match (reader.is_native, other.is_native) {
-            (false, true) => true,
-            // Only its queue entry does, which has no mode.
-            (true, false) if !other.is_try() => {
-                reader.began < other.served.saturating_add(self.bounds.round_trip * 4)
-            }
-            _ => false,
         }
     }
 

@@ -1,4 +1,4 @@
-//! A backend as a released client uses it: with exclusive leases only.
+//! A backend as an emulating client uses it: with exclusive leases only.
 
 use std::sync::Arc;
 

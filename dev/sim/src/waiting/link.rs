@@ -183,7 +183,7 @@ impl FencedStore for Link {
         self.ask("get", place, |server, (name, key)| ready(server.memory.get(name, key))).await
     }
 
-    /// The other processes stand for released clients, which take the guard.
+    /// The other processes emulate permits, and take the guard.
     async fn get_or_put(
         &self,
         name: &LeaseName,

@@ -121,6 +121,7 @@ impl Run {
     fn burst(&mut self, rng: &mut Rng) -> Checked {
         let (kind, is_blocked, tasks) =
             (pick(rng, &[Kind::Reader, Kind::Permit]), rng.bool(), rng.u64(12..=20));
+        let kind = if self.workload.modes == Modes::Mixed { Kind::Permit } else { kind };
         let step = Step { pause: 200 * MS, kind, limit: rng.u32(2..=4), permits: 1, work: 5 * MS };
         let mut requests_of = |tasks: u64| {
             let before = self.cluster.net.requests();

@@ -68,7 +68,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "served after a wait: election",
     "served after a wait: periodic job",
     "readers overlapped",
-    "native reader joined a group",
     "semaphore full",
     "limit mismatch",
     "limit removed",

@@ -7,15 +7,14 @@ use fastrand::Rng;
 use super::history::Kind;
 use crate::plan::{self, DRIFT_PPM_MAX, MS, Plan, SECOND, Weather};
 
-/// Which processes of a run use the store's own readers and permits. The others use the adapter, and stand for released
-/// clients.
+/// Which processes of a run use the store's own readers and permits. The others use the adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Modes {
     /// All of them.
     Native,
     /// None.
     Emulated,
-    /// At least one of each kind.
+    /// At least one of each kind. Only permits are taken both ways on one store.
     Mixed,
 }
 
@@ -168,7 +167,10 @@ pub(super) fn draw(rng: &mut Rng, modes: Option<Modes>) -> (Plan, Workload) {
 }
 
 fn draw_modes(rng: &mut Rng, workload: &mut Workload, modes: Option<Modes>) {
-    workload.modes = modes.unwrap_or(pick(rng, &[Modes::Native, Modes::Emulated, Modes::Mixed]));
+    let has_only_permits =
+        |host: &Host| host.kinds.iter().all(|it| matches!(it, Kind::Permit | Kind::SetLimit));
+    let third = if workload.hosts.iter().all(has_only_permits) { Modes::Mixed } else { Modes::Native };
+    workload.modes = modes.unwrap_or(pick(rng, &[Modes::Native, Modes::Emulated, third]));
     let (count, first) = (workload.hosts.len(), rng.usize(..workload.hosts.len()));
     let native = match workload.modes {
         Modes::Native => count,

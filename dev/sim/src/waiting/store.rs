@@ -165,7 +165,7 @@ impl Server {
                         self.unlock(request.owner);
                         self.notify_if_open(&request.name, true);
                     }
-                    // A released client has woken only this one.
+                    // After an expiry, nobody has woken the other readers.
                     Mode::Shared if was_queued && was_free && self.is_open_to_readers(&request.name) => {
                         Counts::add("reader woke the rest of its run");
                         self.notify_next(&request.name, true);
