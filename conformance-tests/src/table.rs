@@ -6,9 +6,9 @@ use crate::Need::{
 use crate::case::cases;
 use crate::cases::{
     admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, detached,
-    expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate, model, movable,
-    mutex, name, observe, order, passing, permits, prefix, reader_list, readers, release, renew, revoke,
-    semaphore, shared, skew, store_rules, versions, wait, waiters,
+    expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate, mixed_permits,
+    model, movable, mutex, name, observe, order, passing, permits, prefix, reader_list, readers, release,
+    renew, revoke, semaphore, shared, skew, store_rules, wait, waiters,
 };
 use crate::{Case, Fault, Need};
 

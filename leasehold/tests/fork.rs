@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt;
 use leasehold::blocking::{self, Lease, LeaseClient};
-use leasehold::{Error, ErrorKind, LeaseState, LostCause, Released, Watchdog, fork_count};
+use leasehold::{Error, ErrorKind, LeaseState, LostCause, Watchdog, fork_count};
 
 const LIMIT: Duration = Duration::from_secs(30);
 const INHERITED: LeaseState = LeaseState::Lost(LostCause::Inherited);
@@ -99,7 +99,7 @@ fn a_child_leaves_inherited_leases_alone(url: &str, other: &str) {
         assert_eq!(dropped.wait_lost(LIMIT).expect("lost").state, INHERITED);
         assert!(dropped.run(async {}).now_or_never().expect("at once").is_err());
         assert!(dropped.renew().is_err());
-        assert!(matches!(released.release(), Err(leasehold::Error::Lost(over)) if over.state == INHERITED));
+        assert!(matches!(released.release(), Err(Error::Lost(over)) if over.state == INHERITED));
         assert_eq!(completed.complete().expect_err("inherited").state, INHERITED);
         let Err(Error::Backend(error)) = client.lock("new").acquire() else { panic!("not refused") };
         assert!(!error.is_outage() && error.message().contains("new client"), "{error}");

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use leasehold_conformance::fixtures::{join_queue, until};
-use leasehold_core::{Error, Lease, LeaseBackend, LeaseClient, Lock, Released, RenewError, Watchdog};
+use leasehold_core::{Error, Lease, LeaseBackend, LeaseClient, Lock, RenewError, Watchdog};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
 use leasehold_record::RecordBackend;
 use leasehold_testkit::eventually;

@@ -123,7 +123,7 @@ async fn a_client_that_knows_no_readers_sees_a_writer_until_the_last_one_expires
 }
 
 #[tokio::test]
-async fn entries_keep_their_modes_when_a_released_client_rewrites_the_queue() {
+async fn an_entry_has_its_mode_in_its_ticket() {
     let world = World::of(Memory::exact());
     let client = world.client().await;
     let writer = granted(client.acquire(&world.request()).await).expect("free");

@@ -39,7 +39,7 @@ async fn held(store: Memory) -> (World, RecordBackend, Grant) {
 }
 
 #[tokio::test]
-async fn places_modes_and_notes_survive_the_rewrite_of_an_earlier_release() {
+async fn a_stored_queue_gives_places_modes_and_notes_and_hides_a_pause() {
     let (world, client, grant) = held(Memory::exact()).await;
     let (writer, _waiter) = join(&world, &client, "a/shared", Mode::Exclusive).await;
     let _reader = join(&world, &client, "b", Mode::Shared).await;

@@ -81,7 +81,7 @@ async fn only_the_first_waiters_have_notes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_of_earlier_releases_are_unnamed_and_find_the_queue_as_ever() {
+async fn waiters_without_a_note_are_unnamed_and_notes_leave_the_queue_unchanged() {
     let fixture = least_privileged().await;
     let (server, old) = (&fixture.server, ["0123abcd", "g123abcd", "GH23abcd"]);
     grant(&fixture.backend, "n", LONG).await;

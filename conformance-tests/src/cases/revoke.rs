@@ -132,7 +132,8 @@ pub(crate) async fn revoking_a_reader_spares_the_others(bench: Bench) -> Result<
     // Release 0.1.6 also writes this copy, which a later reader must ignore.
     let copy =
         br#"{"format":1,"id":"a1","by":"alice","reason":"an update","within_ms":30000,"is_copy":true}"#;
-    b.fenced()?.put(&name, "leasehold/revoke", copy, first.token()).await?.accepted()?;
+    let write = b.fenced()?.put(&name, "leasehold/revoke", copy, first.token()).await?;
+    check!(write == Fenced::Accepted, "expected the readers' token to be accepted, got {write:?}");
     pending.notify().await?;
     let later = reader(&b).acquire().await?;
     let heard = listening(&first);

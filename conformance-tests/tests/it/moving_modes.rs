@@ -11,7 +11,7 @@ fn released(store: &MemoryBackend, watchdog: &Watchdog) -> LeaseClient {
 }
 
 #[tokio::test]
-async fn a_reader_joins_the_group_of_an_earlier_release_in_either_store() {
+async fn a_reader_joins_an_existing_group_in_either_store() {
     for is_in_target in [false, true] {
         let fleet = Fleet::new(NATIVE);
         let written = fleet.write_in_source().await;

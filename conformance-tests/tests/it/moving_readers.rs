@@ -383,7 +383,7 @@ async fn a_reader_is_not_carried_into_a_group_with_a_shorter_ttl() {
 }
 
 #[tokio::test]
-async fn a_reader_survives_the_copy_of_an_earlier_releases_coordinator() {
+async fn a_reader_survives_a_copy_of_its_groups_records() {
     let fleet = Fleet::new(GROUPS);
     fleet.start().await;
     let (first, second) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);

@@ -26,7 +26,7 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireError, BackendContext, BackendError, Contention, Inspection, LeaseName, LeaseOver, PendingWrite,
-    Released, RenewError, Settings, StepError, Token, Wait, Watchdog,
+    RenewError, Settings, StepError, Token, Wait, Watchdog,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;

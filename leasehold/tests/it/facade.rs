@@ -228,8 +228,8 @@ async fn sentinels_and_clusters_are_named_by_url() {
 /// No runtime is in sight: threads exclude each other, and one that computes for longer than its ttl keeps its lease.
 #[test]
 fn threads_without_a_runtime_hold_leases() {
+    use leasehold::StepError;
     use leasehold::blocking::{self, TryAcquire};
-    use leasehold::{Released, StepError};
 
     let client = blocking::client("memory://blocking").expect("connect");
     let name = "n".parse().expect("legal");

@@ -8,7 +8,7 @@ use leasehold_core::CalendarUnit::{Day, Hour, Month, Week};
 use leasehold_core::testing::TestStore;
 use leasehold_core::{CalendarUnit, Error, InvalidLock, OncePer, PeriodOffset, Schedule, Zone};
 
-use crate::periods::{put_record, runs, seen_by_4ac1830};
+use crate::periods::{latest_run, put_record, runs};
 
 fn unix_ms(time: &str) -> u64 {
     let since = humantime::parse_rfc3339(time).expect("RFC 3339").duration_since(UNIX_EPOCH);
@@ -95,13 +95,13 @@ async fn another_zone_is_refused_until_the_record_is_reset() -> Result<(), Error
 }
 
 #[tokio::test]
-async fn a_calendar_job_and_one_of_4ac1830_see_each_other() -> Result<(), Error> {
+async fn a_calendar_job_reads_and_writes_the_time_of_a_record_without_periods() -> Result<(), Error> {
     let store = TestStore::new()?;
     let (client, next_night) = (store.client(), "2027-01-11T00:00:02Z");
     put_record(&client, &format!(r#"{{"requested_unix_ms":{}}}"#, unix_ms("2027-01-10T00:00:01Z"))).await?;
     assert!(!runs(job(&store, Day, "Europe/Athens", "2027-01-10T00:00:02Z")).await?);
     assert!(runs(job(&store, Day, "Europe/Athens", next_night)).await?);
-    assert_eq!(seen_by_4ac1830(&client).await?, Some(unix_ms(next_night)));
+    assert_eq!(latest_run(&client).await?, Some(unix_ms(next_night)));
     Ok(())
 }
 

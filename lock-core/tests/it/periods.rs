@@ -34,8 +34,8 @@ pub(crate) async fn put_record(client: &LeaseClient, text: &str) -> Result<(), E
     Ok(lease.complete().await?)
 }
 
-/// The time that a client of 4ac1830 reads from the record.
-pub(crate) async fn seen_by_4ac1830(client: &LeaseClient) -> Result<Option<u64>, Error> {
+/// The record's time of the latest run, which is all that its oldest form has.
+pub(crate) async fn latest_run(client: &LeaseClient) -> Result<Option<u64>, Error> {
     #[derive(serde::Deserialize)]
     struct Record {
         requested_unix_ms: u64,
@@ -90,7 +90,7 @@ async fn a_waiter_that_skips_takes_no_min_hold() -> Result<(), Error> {
 }
 
 #[tokio::test]
-async fn a_record_of_4ac1830_counts_for_every_length_and_stays_readable() -> Result<(), Error> {
+async fn a_record_without_periods_counts_for_every_length_and_stays_readable() -> Result<(), Error> {
     let (store, client) = at_noon()?;
     let every = |length| runs(client.lock("n").once_per(length));
     put_record(&client, &format!(r#"{{"requested_unix_ms":{NOON_MS}}}"#)).await?;
@@ -98,7 +98,7 @@ async fn a_record_of_4ac1830_counts_for_every_length_and_stays_readable() -> Res
     store.clock().set_unix_micros((NOON_MS + 3_600_000) * 1_000);
     assert!(every(HOUR).await?);
     assert!(!every(DAY).await?, "the hourly run erased the earlier release's");
-    assert_eq!(seen_by_4ac1830(&client).await?, Some(NOON_MS + 3_600_000));
+    assert_eq!(latest_run(&client).await?, Some(NOON_MS + 3_600_000));
     Ok(())
 }
 
@@ -119,7 +119,7 @@ async fn an_old_key_does_not_displace_the_current_one() -> Result<(), Error> {
     assert!(!key("monday").await?, "a late host with a finished key");
     assert!(key("tuesday").await?, "a late host with a key that never ran");
     assert!(!key("wednesday").await?);
-    assert_eq!(seen_by_4ac1830(&client).await?, None, "a key would suppress a job of an earlier release");
+    assert_eq!(latest_run(&client).await?, None, "a key would suppress a job of an earlier release");
     put_record(&client, &format!(r#"{{"requested_unix_ms":{NOON_MS}}}"#)).await?;
     assert!(!key("wednesday").await? && key("thursday").await?);
     Ok(())
@@ -187,7 +187,7 @@ async fn a_reset_forgets_one_schedule_or_all_and_fences_out_former_holders() -> 
     client.backend().facets().admin.expect("admin").force_release(&request).await?;
     assert_eq!(lock.reset_periods(None).await?.len(), 4);
     assert!(matches!(jobs[0].mark_done(&former).await, Err(Error::Other(error)) if error.is::<Stale>()));
-    assert_eq!(seen_by_4ac1830(&client).await?, None);
+    assert_eq!(latest_run(&client).await?, None);
     assert_eq!(run_all().await?, [true; 4]);
     Ok(())
 }
@@ -210,7 +210,7 @@ async fn an_offset_gives_an_early_run_its_period_on_every_host() -> Result<(), E
     let label = early.run_with_period(async |_, period| Ok::<_, Error>(period.label)).await?;
     assert_eq!(label.as_deref(), Some("2027-03-27T13:00:00Z"));
     assert_eq!(client.lock("n").finished_periods().await?[0].requested_unix_ms, NOON_MS + 3_598_000);
-    assert_eq!(seen_by_4ac1830(&client).await?, Some(NOON_MS + 3_658_000));
+    assert_eq!(latest_run(&client).await?, Some(NOON_MS + 3_658_000));
     at_second(3_601);
     assert!(!runs(early.clone()).await? && !runs(plain.clone()).await?);
     assert_eq!(warning(&early).await?, None);
