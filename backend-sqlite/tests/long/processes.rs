@@ -59,7 +59,7 @@ fn child() {
                     let lease =
                         client.acquire(&name("n"), &settings(KILL_TTL), Wait::Forever).await.expect("held");
                     tokio::time::sleep(Duration::from_micros(n % 7 * 900)).await;
-                    lease.release().await.expect("released");
+                    lease.release_grant().await.expect("released");
                 }
             }
             "block" => {

@@ -118,7 +118,7 @@ async fn work(store: &str, path: &str) -> Result<(), Failure> {
         db.execute("INSERT INTO done VALUES (1)").await?;
         steps.finish().await?;
     }
-    lease.release().await?;
+    lease.release_grant().await?;
     client.shutdown(Duration::from_secs(1)).await;
     Ok(())
 }

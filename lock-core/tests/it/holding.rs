@@ -355,8 +355,8 @@ fn the_works_own_error_is_not_masked_by_a_lost_lease() {
         assert_eq!(own, Err("the work's own"));
         let over = lease.lost().await;
         assert_eq!(over.state, LeaseState::Lost(LostCause::Expired));
-        // Releasing what was lost is a value.
-        lease.release().await.expect("no error to mask the work's");
+        // The release reports the same loss.
+        assert!(matches!(lease.release().await, Err(leasehold_core::Error::Lost(again)) if again.state == over.state));
     });
 }
 

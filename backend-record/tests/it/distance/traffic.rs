@@ -69,7 +69,7 @@ async fn a_distant_reader_gets_in_although_each_group_ends_before_it_can_join() 
     tokio::join!(traffic, async {
         for _ in 0..12 {
             sleep(MS * 500).await;
-            let tried = timeout(DISTANT.detour * 64, distant.try_acquire()).await;
+            let tried = timeout(DISTANT * 64, distant.try_acquire()).await;
             tried.expect("in time").expect("granted").complete().await.expect("released");
         }
         is_over.set(true);
