@@ -7,7 +7,6 @@ mod sweep;
 use std::sync::Arc;
 
 use leasehold_backend_common::validate;
-use leasehold_core::fork::Lazy;
 use leasehold_core::{
     BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
     async_trait,
@@ -22,9 +21,8 @@ use crate::error::native;
 use crate::lease::calls::{end_us, micros, now_us, raise_floor_sql};
 use crate::lease::record::{Look, Queue, bad_floor};
 use crate::schema;
-use crate::wait::queue::Sql;
 
-static LIST: Lazy<Sql> = Lazy::new(|| Sql::new(include_str!("sql/list.sql")));
+const LIST: &str = include_str!("sql/list.sql");
 const FORCE_RELEASE: &str = include_str!("sql/force_release.sql");
 const RAISE_EPOCH: &str = include_str!("sql/raise_epoch.sql");
 const COUNT_NAMES: &str = "SELECT count(*) FROM (SELECT 1 FROM leasehold_leases LIMIT ?1)";
@@ -49,10 +47,10 @@ impl LeaseAdmin for SqliteBackend {
         // A page is only short when it is the last one: what is left out is made up for.
         loop {
             let (prefix, from, clock_id) = (prefix.to_owned(), after.clone(), Arc::clone(&store.clock_id));
-            let (sql, wanted) = (LIST.of(&file), limit.saturating_sub(found.len()));
+            let wanted = limit.saturating_sub(found.len());
             let rows = store
                 .query(OP, &file.reader, move |now| {
-                    sqlx::query(sql)
+                    sqlx::query(LIST)
                         .bind(prefix.clone())
                         .bind(from.clone())
                         .bind(wanted as i64)
@@ -65,10 +63,7 @@ impl LeaseAdmin for SqliteBackend {
                 match Look::listed(OP, row, Queue::read(row, store.unix_ms()), &store.clock_id, now) {
                     // The statement does not know when a detached lease of another clock ends.
                     Ok(inspection) if inspection.free_in.is_none() => {}
-                    Ok(mut inspection) => {
-                        inspection.waiting.take_if(|_| !file.has_queue());
-                        found.push(inspection);
-                    }
+                    Ok(inspection) => found.push(inspection),
                     Err(e) => unnamed = Some(e),
                 }
             }
@@ -176,7 +171,7 @@ impl LeaseAdmin for SqliteBackend {
             .run(OP, Driver::Io, async move |mut checkout| {
                 checkout.begin(OP).await?;
                 let connection = checkout.connection().map_err(|e| native(OP, e))?;
-                schema::ensure(OP, connection, mode, true, &patience).await.map(drop)
+                schema::ensure(OP, connection, mode, &patience).await
             })
             .await
     }

@@ -14,7 +14,6 @@ use leasehold_core::{
 
 use crate::core::{Counters, Store};
 use crate::lease::upkeep;
-use crate::schema::Layout;
 use crate::wait::queue::Queues;
 use crate::wait::waiter::SqliteWaiter;
 use crate::{SCHEME, SqliteConfig};
@@ -39,7 +38,7 @@ pub struct SqliteBackend {
 }
 
 impl SqliteBackend {
-    /// The profile of a SQLite backend. An older file that cannot be extended lacks shared leases, and perhaps the order.
+    /// The profile of a SQLite backend.
     pub const PROFILE: Profile = Profile::new(SCHEME)
         .with_joint_renewal(Declared::Yes)
         .with_reader_keep_for(Declared::Yes)
@@ -111,11 +110,7 @@ impl SqliteBackend {
 #[async_trait]
 impl LeaseBackend for SqliteBackend {
     fn profile(&self) -> &Profile {
-        match self.store.layout {
-            Layout::Readers | Layout::WaiterNotes => &Self::PROFILE,
-            Layout::Queue => const { &Self::PROFILE.with_shared(Declared::No) },
-            Layout::Leases => const { &Self::PROFILE.with_shared(Declared::No).with_order(Order::Unordered) },
-        }
+        &Self::PROFILE
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
@@ -182,7 +177,7 @@ impl LeaseBackend for SqliteBackend {
         }
         // The grant has gone with its file.
         let Ok(file) = store.recent_file("release")? else { return Ok(Released::AlreadyReleased) };
-        if claim.mode == Mode::Shared && file.layout >= Layout::Readers {
+        if claim.mode == Mode::Shared {
             return store.release_shared(&file, request).boxed().await;
         }
         if store.release(&file, request).await.map_err(|e| e.with_name(&claim.name))? {
@@ -202,7 +197,7 @@ impl LeaseBackend for SqliteBackend {
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         let file = self.store.file("inspect").await?;
         let look = self.store.look_with(&file, "inspect", name, None).await?;
-        Ok(self.store.inspection(&file, name, &look))
+        Ok(look.inspection(name, &self.store.clock_id, self.store.now()))
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {

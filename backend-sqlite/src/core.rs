@@ -36,7 +36,6 @@ use crate::conn::file::{self, Compared, MissingDirectory};
 use crate::conn::index::{self, Index};
 use crate::conn::line::{Checkout, Driver, Query, SerialConnection, Way};
 use crate::error::{closed, is_busy, native, refused};
-use crate::schema::Layout;
 use crate::sys::files::{Identity, Place};
 use crate::sys::{Handle, clock_id};
 use crate::wait::watch::{Commits, wakeups_of};
@@ -71,8 +70,6 @@ pub(crate) struct Store {
     closed: AtomicBool,
     pub(crate) calls: AtomicU64,
     pub(crate) entries: Arc<QueueEntries>,
-    /// Of the file that was opened first: the profile never changes.
-    pub(crate) layout: Layout,
     pub(crate) upkeep_statements: AtomicU64,
 }
 
@@ -82,7 +79,6 @@ pub(crate) type AtPath = Result<Arc<File>, &'static str>;
 /// An open file.
 pub(crate) struct File {
     pub(crate) identity: Identity,
-    pub(crate) layout: Layout,
     /// Until the file is closed.
     handle: RwLock<Option<Handle>>,
     /// When it and its companions were last seen in their places, in ns of the boot clock.
@@ -115,7 +111,6 @@ impl Store {
             clock_id: clock_id_override.unwrap_or_else(clock_id).into(),
             place: Place::new(path),
             entries: Arc::default(),
-            layout: opened.layout,
             current: RwLock::new(Arc::new(opened)),
             reopening: Mutex::new(()),
             closed: AtomicBool::new(false),
@@ -294,10 +289,6 @@ pub(crate) struct Sent {
 }
 
 impl File {
-    pub(crate) fn has_queue(&self) -> bool {
-        self.layout >= Layout::Queue
-    }
-
     /// Whether it is there under one name.
     fn has_one_name(&self) -> bool {
         let handle = self.handle.read();
@@ -350,7 +341,7 @@ async fn open(
     for _ in 0..OPENINGS_MAX {
         let before = Identity::of(&place).map_err(unavailable)?;
         let mut writer = connect(op, &options, &patience).await?;
-        let layout = schema::ensure(op, &mut writer, config.schema, false, &patience).await?;
+        schema::ensure(op, &mut writer, config.schema, &patience).await?;
         let renewer = connect(op, &options, &patience).await?;
         let identity = Identity::of(&place).map_err(unavailable)?;
         if identity.database != before.database {
@@ -374,7 +365,6 @@ async fn open(
         let Some(handle) = Handle::of(&place, &identity).map_err(unavailable)? else { continue };
         return Ok(File {
             identity,
-            layout,
             handle: RwLock::new(Some(handle)),
             seen: AtomicU64::new(0),
             writer: line(Some(writer), &options, Way::Given(renewals.clone())),

@@ -28,6 +28,8 @@ use crate::{SchemaMode, SqliteConfig};
 /// The version that this code writes and reads.
 pub(crate) const CURRENT: i64 = 2;
 
+const OLD: &str = "the tables of leasehold in this file are from an earlier release";
+
 const FOUND: &str = include_str!("sql/schema_found.sql");
 const ROWS: &str = include_str!("sql/schema_rows.sql");
 const META: &str = include_str!("sql/schema_meta.sql");
@@ -41,17 +43,7 @@ const MODES: &str = include_str!("sql/schema_modes.sql");
 const WAITER_NOTES: &str = include_str!("sql/schema_waiter_notes.sql");
 const FLOOR: &str = include_str!("sql/schema_floor.sql");
 
-/// How much of what version 2 gained later a file has. Each includes the earlier ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Layout {
-    Leases,
-    Queue,
-    Readers,
-    WaiterNotes,
-}
-
 /// Makes sure that the tables are there and of this version; a busy file is asked again as long as there is `patience`.
-/// Unless the caller `needs_all`, it is no error if the queue's index or the optional columns cannot be added.
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and `mode` forbids to mend that, or newer than
@@ -60,14 +52,27 @@ pub(crate) async fn ensure(
     op: &'static str,
     connection: &mut SqliteConnection,
     mode: SchemaMode,
-    needs_all: bool,
     patience: &Patience,
-) -> Result<Layout, BackendError> {
+) -> Result<(), BackendError> {
+    let mut is_old = false;
     loop {
-        match attempt(op, connection, mode, needs_all).await {
+        let attempt = async {
+            let found = Found::read(connection).await?;
+            is_old = found.is_old();
+            match found.judge(op) {
+                Ok(Some(_)) if mode == SchemaMode::Auto => complete(op, connection).await,
+                Ok(Some(_)) if is_old => Ok(Err(not_upgraded(op, ErrorKind::ConfigInvalid, "schema=refuse"))),
+                Ok(Some(what)) => Ok(Err(missing(op, &what))),
+                judged => Ok(judged.map(drop)),
+            }
+        };
+        match attempt.await {
             Ok(done) => return done,
             Err(e) if is_busy(&e) && patience.pause().await => {}
-            Err(e) => return Err(opening(op, e)),
+            Err(e) => {
+                let error = opening(op, e);
+                return Err(if is_old { not_upgraded(op, error.kind(), error.message()) } else { error });
+            }
         }
     }
 }
@@ -102,31 +107,10 @@ pub(crate) async fn mode_for_reading(
     }
 }
 
-async fn attempt(
-    op: &'static str,
-    connection: &mut SqliteConnection,
-    mode: SchemaMode,
-    needs_all: bool,
-) -> Result<Result<Layout, BackendError>, sqlx::Error> {
-    let found = Found::read(connection).await?;
-    let is_complete = found.layout() == Layout::WaiterNotes && found.queue_index;
-    let is_usable = match found.judge(op) {
-        Ok(None) if is_complete || mode == SchemaMode::Refuse => return Ok(Ok(found.layout())),
-        Ok(Some(what)) if mode == SchemaMode::Refuse => return Ok(Err(missing(op, &what))),
-        Ok(lost) => lost.is_none() && found.waiters,
-        Err(e) => return Ok(Err(e)),
-    };
-    match complete(op, connection).await {
-        // A connection leaves a busy, full or read-only file to the next one. Another may just have done the work.
-        Err(_) if is_usable && !needs_all => Ok(Ok(Found::read(connection).await?.layout())),
-        done => done,
-    }
-}
-
 async fn complete(
     op: &'static str,
     connection: &mut SqliteConnection,
-) -> Result<Result<Layout, BackendError>, sqlx::Error> {
+) -> Result<Result<(), BackendError>, sqlx::Error> {
     let mut transaction = connection.begin_with("BEGIN IMMEDIATE").await?;
     let found = Found::read(&mut transaction).await?;
     if let Err(e) = found.judge(op) {
@@ -134,7 +118,7 @@ async fn complete(
     }
     mend(&mut transaction, &found).await?;
     transaction.commit().await?;
-    Ok(Ok(Layout::WaiterNotes))
+    Ok(Ok(()))
 }
 
 /// Makes what is missing. Changes nothing where nothing is.
@@ -213,13 +197,10 @@ impl Found {
         Ok(found)
     }
 
-    fn layout(&self) -> Layout {
-        match (self.waiters, self.readers && self.modes) {
-            (false, _) => Layout::Leases,
-            (true, false) => Layout::Queue,
-            (true, true) if self.waiter_notes => Layout::WaiterNotes,
-            (true, true) => Layout::Readers,
-        }
+    /// Whether an earlier release made the tables. Version 2 has gained the queue and its columns since.
+    fn is_old(&self) -> bool {
+        let has_all = self.waiters && self.queue_index && self.readers && self.modes && self.waiter_notes;
+        matches!(self.version, Value::Is(..CURRENT)) || (self.leases && !has_all)
     }
 
     fn is_empty(&self) -> bool {
@@ -244,10 +225,8 @@ impl Found {
         if self.is_empty() {
             return Ok(Some("there are no tables of leasehold in this file".to_owned()));
         }
-        if let Some(old) = version.filter(|found| *found < CURRENT) {
-            return Ok(Some(format!(
-                "the tables of leasehold in this file are of version {old}, older than {CURRENT}"
-            )));
+        if self.is_old() {
+            return Ok(Some(OLD.to_owned()));
         }
         let missing = [
             (self.meta, "the table leasehold_meta"),
@@ -272,6 +251,14 @@ fn newer(op: &'static str, what: &str) -> BackendError {
         "the tables of leasehold in this file {what}, and this program knows versions up to {CURRENT}: nothing was changed. Update this program"
     );
     refused(op, ErrorKind::ConfigInvalid, message)
+}
+
+fn not_upgraded(op: &'static str, kind: ErrorKind, cause: &str) -> BackendError {
+    refused(
+        op,
+        kind,
+        format!("{OLD}, and this client could not upgrade them ({cause}): run `leasehold init`"),
+    )
 }
 
 fn missing(op: &'static str, what: &str) -> BackendError {

@@ -27,14 +27,13 @@ use crate::conn::line::{Checkout, Driver, Query};
 use crate::core::{File, Sent, Store, Want};
 use crate::error::{is_busy, is_without_token, native};
 use crate::lease::record::{Look, Queue, wall_ms};
-use crate::wait::queue::Sql;
 
 /// Bare, because each call hashes and copies the text.
-static ACQUIRE: Lazy<Sql> = Lazy::new(|| Sql::new(bare(include_str!("../sql/acquire.sql"))));
+static ACQUIRE: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/acquire.sql")));
 static RELEASE: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/release.sql")));
 static RENEW: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/renew.sql")));
-static LOOK: Lazy<Sql> = Lazy::new(|| Sql::new(bare(include_str!("../sql/look.sql"))));
-pub(super) static LOOK_MANY: Lazy<Sql> = Lazy::new(|| Sql::new(bare(include_str!("../sql/look_many.sql"))));
+static LOOK: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/look.sql")));
+pub(super) static LOOK_MANY: Lazy<String> = Lazy::new(|| bare(include_str!("../sql/look_many.sql")));
 const RAISE_FLOOR: &str = include_str!("../sql/raise_floor.sql");
 const SIGHT: &str = include_str!("../sql/sight.sql");
 
@@ -59,16 +58,16 @@ pub(super) fn bare(sql: &str) -> String {
     lines.flat_map(str::split_whitespace).collect::<Vec<_>>().join(" ")
 }
 
-fn acquire_sql(file: &File) -> &'static str {
+fn acquire_sql() -> &'static str {
     #[cfg(leasehold_mutants)]
     if leasehold_core::mutant!(SqliteTakeoverOfForeignClock) {
         // The end of a row is believed whatever clock dated it.
         static DEFECT: std::sync::OnceLock<String> = std::sync::OnceLock::new();
         return DEFECT.get_or_init(|| {
-            planted(ACQUIRE.of(file), "OR (l.clock_id = ?5 AND l.expires_us <= ?3)", "OR l.expires_us <= ?3")
+            planted(&ACQUIRE, "OR (l.clock_id = ?5 AND l.expires_us <= ?3)", "OR l.expires_us <= ?3")
         });
     }
-    ACQUIRE.of(file)
+    &ACQUIRE
 }
 
 fn release_sql() -> &'static str {
@@ -121,8 +120,8 @@ fn planted(sql: &str, right: &str, wrong: &str) -> String {
     sql.replace(right, wrong)
 }
 
-fn acquire_query(store: &Store, file: &File, request: &AcquireRequest, now: BootTime) -> Query {
-    with_room(acquire_sql(file), 11)
+fn acquire_query(store: &Store, request: &AcquireRequest, now: BootTime) -> Query {
+    with_room(acquire_sql(), 11)
         .bind(Arc::<str>::from(&request.name))
         .bind(request.owner.to_hex())
         .bind(now_us(now))
@@ -202,7 +201,7 @@ impl Store {
         name: &LeaseName,
         waiters: Option<usize>,
     ) -> Result<Look, BackendError> {
-        let (sql, wanted, clock_id) = (LOOK.of(file), Arc::<str>::from(name), Arc::clone(&self.clock_id));
+        let (sql, wanted, clock_id) = (LOOK.as_str(), Arc::<str>::from(name), Arc::clone(&self.clock_id));
         let (now_ms, limit) = (self.unix_ms(), waiters.map_or(-1, |most| most as i64));
         let look = move |_| {
             with_room(sql, 4).bind(Arc::clone(&wanted)).bind(Arc::clone(&clock_id)).bind(now_ms).bind(limit)
@@ -260,7 +259,7 @@ impl Store {
         const OP: &str = "acquire";
         loop {
             let now = self.now();
-            match checkout.once(&self.calls, acquire_query(self, file, request, now)).await {
+            match checkout.once(&self.calls, acquire_query(self, request, now)).await {
                 Ok(rows) => {
                     let Some(row) = rows.first() else { return Ok(Tried::Refused) };
                     let token: i64 = row.try_get(0).map_err(|e| native(OP, e))?;
@@ -354,7 +353,7 @@ impl Store {
         op: &'static str,
         names: Value,
     ) -> Result<Vec<SqliteRow>, BackendError> {
-        let (sql, names, clock_id) = (LOOK_MANY.of(file), names.to_string(), Arc::clone(&self.clock_id));
+        let (sql, names, clock_id) = (LOOK_MANY.as_str(), names.to_string(), Arc::clone(&self.clock_id));
         let look = move |_| sqlx::query(sql).bind(names.clone()).bind(Arc::clone(&clock_id));
         self.query(op, &file.reader, look).await
     }

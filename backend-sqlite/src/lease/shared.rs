@@ -156,7 +156,7 @@ impl Store {
         decide: impl Fn(&mut [State]) -> T + Send + Sync + 'static,
     ) -> Result<T, BackendError> {
         let store = Arc::clone(self);
-        let transaction = Transaction { op, look: LOOK_MANY.of(file), names, decide };
+        let transaction = Transaction { op, look: LOOK_MANY.as_str(), names, decide };
         let job = async move |mut checkout: Checkout| {
             checkout.begin(op).await?;
             loop {

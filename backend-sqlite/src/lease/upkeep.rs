@@ -6,7 +6,7 @@
 //! Rows of another clock are sighted on the way ([`crate::lease::record`]), so that what a reboot left behind goes too,
 //! and sightings of versions that are gone are deleted. So are the entries of dead waiters.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use leasehold_core::{BackendError, BootTime};
 use sqlx::Row as _;
@@ -16,7 +16,6 @@ use crate::conn::line::{Checkout, Driver, Query};
 use crate::core::{File, Store};
 use crate::error::native;
 use crate::lease::calls::{end_us, now_us};
-use crate::wait::queue::Sql;
 
 /// Names in one pass.
 const WINDOW: i64 = 1024;
@@ -28,7 +27,7 @@ const SIGHTINGS_MAX: i64 = 64;
 const BUSY_PAUSE: std::time::Duration = std::time::Duration::from_millis(5);
 
 const OP: &str = "collect";
-static LOOK: LazyLock<Sql> = LazyLock::new(|| Sql::new(include_str!("../sql/collect_window.sql")));
+const LOOK: &str = include_str!("../sql/collect_window.sql");
 const COLLECT: &str = include_str!("../sql/collect.sql");
 const UNSIGHTED: &str = include_str!("../sql/collect_unsighted.sql");
 const SIGHT: &str = include_str!("../sql/sight.sql");
@@ -63,7 +62,7 @@ pub(crate) async fn collect_window(
     spared: i64,
 ) -> Result<(u64, Option<String>), BackendError> {
     let (clock_id, now_ms) = (&store.clock_id, store.unix_ms());
-    let query = sqlx::query(LOOK.of(file)).bind(after.clone()).bind(WINDOW).bind(Arc::clone(clock_id));
+    let query = sqlx::query(LOOK).bind(after.clone()).bind(WINDOW).bind(Arc::clone(clock_id));
     let window = send(store, file, Kind::Look, move |now| query.bind(now_us(now)).bind(now_ms)).await?;
     let Some(window) = window.first() else { return Ok((0, None)) };
     let column = |n: usize| window.try_get::<i64, _>(n).map_err(|e| native(OP, e));

@@ -1,2 +1,2 @@
--- Whether a waiter is a reader. The entries of clients that do not know it are writers'.
+-- Whether a waiter is a reader.
 ALTER TABLE leasehold_waiters ADD COLUMN is_shared INTEGER NOT NULL DEFAULT 0;

@@ -1,5 +1,5 @@
--- The waiters of each name, in the order of their ids. Leases work without this table, and clients that do not know it
--- ignore it, so it is part of version 2. Entries are dated by the wall clock, which all containers of a machine share.
+-- The waiters of each name, in the order of their ids. Entries are dated by the wall clock, which all containers of a
+-- machine share.
 CREATE TABLE IF NOT EXISTS leasehold_waiters (
     id         INTEGER PRIMARY KEY,
     name       TEXT    NOT NULL,

@@ -1,6 +1,6 @@
 //! Who waits for a name.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
 use leasehold_core::backend::ListWaiters;
 use leasehold_core::{BackendError, LeaseName, Mode, WaiterView, async_trait};
@@ -8,21 +8,17 @@ use sqlx::Row as _;
 use sqlx::sqlite::SqliteRow;
 
 use crate::backend::SqliteBackend;
-use crate::wait::queue::Sql;
 
 const OP: &str = "inspect";
-static WAITERS: LazyLock<Sql> = LazyLock::new(|| Sql::new(include_str!("../sql/waiters.sql")));
+const WAITERS: &str = include_str!("../sql/waiters.sql");
 
 #[async_trait]
 impl ListWaiters for SqliteBackend {
     async fn waiters(&self, name: &LeaseName) -> Result<Option<Vec<WaiterView>>, BackendError> {
         let (store, file) = (&self.store, self.store.file(OP).await?);
-        if !file.has_queue() {
-            return Ok(None);
-        }
-        let (sql, wanted, now_ms) = (WAITERS.of(&file), Arc::<str>::from(name), store.unix_ms());
+        let (wanted, now_ms) = (Arc::<str>::from(name), store.unix_ms());
         let query = move |_| {
-            sqlx::query(sql).bind(Arc::clone(&wanted)).bind(now_ms).bind(WaiterView::LISTED_MAX as i64)
+            sqlx::query(WAITERS).bind(Arc::clone(&wanted)).bind(now_ms).bind(WaiterView::LISTED_MAX as i64)
         };
         let rows = store.query(OP, &file.reader, query).await.map_err(|e| e.with_name(name))?;
         let view = |row: &SqliteRow| {

@@ -27,7 +27,11 @@ impl Observe for SqliteBackend {
     async fn inspect_many(&self, names: &[LeaseName]) -> Result<Vec<Inspection>, BackendError> {
         let (store, file) = (&self.store, self.store.file(OP).await?);
         let looks = store.looks(&file, names).await?;
-        Ok(names.iter().zip(&looks).map(|(name, look)| store.inspection(&file, name, look)).collect())
+        Ok(names
+            .iter()
+            .zip(&looks)
+            .map(|(name, look)| look.inspection(name, &store.clock_id, store.now()))
+            .collect())
     }
 
     async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
@@ -49,13 +53,6 @@ impl Store {
         // Without a sighting, a grant from before a reboot would never expire. If this fails, the next inspection repeats it.
         let _ = self.sight(OP, file, &looks, self.now(), self.give_up(Some(PATIENCE))).await;
         Ok(looks)
-    }
-
-    /// What `inspect` reports of a look.
-    pub(crate) fn inspection(&self, file: &File, name: &LeaseName, look: &Look) -> Inspection {
-        let mut inspection = look.inspection(name, &self.clock_id, self.now());
-        inspection.waiting.take_if(|_| !file.has_queue());
-        inspection
     }
 }
 
@@ -120,7 +117,12 @@ impl Watcher for SqliteWatcher {
             .map(|row| json!([row.name.as_str(), row.token.as_i64(), row.owner.map(|owner| owner.to_hex())]))
             .collect();
         self.taken = (!taken.is_empty()).then(|| Value::from(taken).to_string().into());
-        Ok(self.names.iter().zip(&looks).map(|(name, look)| store.inspection(&file, name, look)).collect())
+        Ok(self
+            .names
+            .iter()
+            .zip(&looks)
+            .map(|(name, look)| look.inspection(name, &store.clock_id, store.now()))
+            .collect())
     }
 
     async fn changed(&mut self) {

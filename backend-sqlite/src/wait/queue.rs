@@ -1,47 +1,22 @@
 //! The queue of each name: rows of `leasehold_waiters`.
-//!
-//! A file of an earlier release lacks that table where `schema=refuse` forbids creating it. Statements then read an empty
-//! one, and waiters are granted in any order. A file that lacks the readers' columns reads as one without readers, and
-//! one that lacks the waiters' notes as one whose waiters have none.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use leasehold_core::{BackendError, Claim, LeaseName, Mode, WaitQueue, async_trait, queue_ticket};
 
+use crate::conn::line::Query;
 use crate::core::{File, Store, Want};
 use crate::lease::record::Queue;
-use crate::schema::Layout;
 
 const OP: &str = "waiter";
-const JOIN: &str = "INSERT INTO leasehold_waiters (name, owner, expires_ms) VALUES (?1, ?2, ?3)
-                    ON CONFLICT (name, owner) DO UPDATE SET expires_ms = excluded.expires_ms";
-const JOIN_SHARED: &str =
-    "INSERT INTO leasehold_waiters (name, owner, expires_ms, is_shared) VALUES (?1, ?2, ?3, 1)
-                           ON CONFLICT (name, owner) DO UPDATE SET expires_ms = excluded.expires_ms";
-const JOIN_WITH_NOTE: &str =
+const JOIN: &str =
     "INSERT INTO leasehold_waiters (name, owner, expires_ms, is_shared, waiter_note) VALUES (?1, ?2, ?3, ?4, ?5)
-     ON CONFLICT (name, owner) DO UPDATE SET expires_ms = excluded.expires_ms, waiter_note = excluded.waiter_note";
+     ON CONFLICT (name, owner)
+     DO UPDATE SET expires_ms = excluded.expires_ms, waiter_note = coalesce(excluded.waiter_note, waiter_note)";
 pub(crate) const LEAVE: &str = "DELETE FROM leasehold_waiters WHERE name = ?1 AND owner = ?2";
-const EMPTY: &str = "(SELECT 0 AS id, '' AS name, '' AS owner, 0 AS expires_ms WHERE false)";
 /// How long a change of the queue waits for other writers. A waiter can do without it.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(500);
-
-/// A statement that reads the queue, for each [`Layout`].
-pub(crate) struct Sql([String; 4]);
-
-impl Sql {
-    pub(crate) fn new(text: impl Into<String>) -> Self {
-        let notes = text.into();
-        let readers = notes.replace("waiter_note", "NULL");
-        let queue = readers.replace("l.readers", "NULL AS readers").replace("is_shared", "0");
-        Sql([queue.replace("leasehold_waiters", EMPTY), queue, readers, notes])
-    }
-
-    pub(crate) fn of(&'static self, file: &File) -> &'static str {
-        &self.0[file.layout as usize]
-    }
-}
 
 impl File {
     /// Wakes the watchers in this process, and the waiters whose turn it is: all, if `queue` is empty. Other processes see the
@@ -87,29 +62,17 @@ impl Queues {
         self.earlier.get().map_or(&[], Vec::as_slice)
     }
 
-    /// Runs a statement with the claim's name and owner, and the entry's expiry if it has one. With a `note` that the file can
-    /// store, it runs [`JOIN_WITH_NOTE`] instead.
+    /// Runs a statement with the claim's name and owner, and whatever `bind` adds.
     async fn change(
         &self,
         sql: &'static str,
         claim: &Claim,
-        ttl: Option<Duration>,
-        note: Option<&str>,
+        bind: impl Fn(Query) -> Query + Send + 'static,
     ) -> Result<Arc<File>, BackendError> {
         let (store, file) = (&self.store, self.store.file(OP).await?);
-        if file.has_queue() {
-            let (name, owner) = (Arc::<str>::from(&claim.name), claim.owner.to_hex());
-            let expires_ms = ttl.map(|ttl| store.unix_ms().saturating_add(ttl.as_millis() as i64));
-            let note = note.filter(|_| file.layout >= Layout::WaiterNotes).map(Arc::<str>::from);
-            let (sql, is_shared) =
-                (if note.is_some() { JOIN_WITH_NOTE } else { sql }, claim.mode == Mode::Shared);
-            let query = move |_| {
-                let query = sqlx::query(sql).bind(Arc::clone(&name)).bind(owner.clone());
-                let query = expires_ms.into_iter().fold(query, |query, ms| query.bind(ms));
-                note.iter().fold(query, |query, note| query.bind(is_shared).bind(Arc::clone(note)))
-            };
-            store.persist(OP, &file.queuer, store.give_up(Some(PATIENCE)), Want::Changes, query).await?;
-        }
+        let (name, owner) = (Arc::<str>::from(&claim.name), claim.owner.to_hex());
+        let query = move |_| bind(sqlx::query(sql).bind(Arc::clone(&name)).bind(owner.clone()));
+        store.persist(OP, &file.queuer, store.give_up(Some(PATIENCE)), Want::Changes, query).await?;
         Ok(file)
     }
 
@@ -119,8 +82,11 @@ impl Queues {
         ttl: Duration,
         note: Option<&str>,
     ) -> Result<Duration, BackendError> {
-        let join = if claim.mode == Mode::Shared { JOIN_SHARED } else { JOIN };
-        let (store, file) = (&self.store, self.change(join, claim, Some(ttl), note).await?);
+        let store = &self.store;
+        let expires_ms = store.unix_ms().saturating_add(ttl.as_millis() as i64);
+        let (is_shared, note) = (claim.mode == Mode::Shared, note.map(Arc::<str>::from));
+        let entry = move |query: Query| query.bind(expires_ms).bind(is_shared).bind(note.clone());
+        let file = self.change(JOIN, claim, entry).await?;
         let look = match self.earlier.get() {
             Some(_) => store.look_for(&file, OP, claim).await?,
             None => store.look_with(&file, OP, &claim.name, None).await?,
@@ -148,6 +114,6 @@ impl WaitQueue for Queues {
 
     /// The next waiter sees the commit.
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
-        self.change(LEAVE, claim, None, None).await.map(drop)
+        self.change(LEAVE, claim, |query| query).await.map(drop)
     }
 }

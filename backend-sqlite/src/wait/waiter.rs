@@ -122,7 +122,7 @@ impl Watcher {
         // A conversion keeps the token.
         let is_new = holder.as_ref().map(|it| (it.token, &it.fingerprint))
             != seen.holder.as_ref().map(|it| (it.token, &it.fingerprint));
-        // A reader can join a group of an earlier release, and a writer has to stop more from joining.
+        // A reader can join a group of emulated readers, and a writer has to stop more from joining.
         let is_group = holder.is_some_and(|it| it.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY));
         let is_joinable = is_group || (look.is_shared() && self.claim.mode == Mode::Shared);
         // Also without a new holder, when the longest reader has left.

@@ -14,5 +14,6 @@ mod observe;
 mod operators;
 mod queue;
 mod readers;
+mod upgrade;
 mod waiters;
 mod waiting;

@@ -3,15 +3,14 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, SystemTime};
 
-use leasehold_core::{Attempt, LeaseAdmin as _, LeaseBackend, LeaseClient, Order, OwnerId};
-use leasehold_sqlite::{SchemaMode, SqliteBackend, SqliteConfig};
+use leasehold_core::{Attempt, LeaseBackend, OwnerId};
 use sqlx::{Row as _, SqliteConnection};
 
 use crate::support::*;
 
 const LIMIT: Duration = Duration::from_secs(20);
 
-/// Releases as another process does, of any release: it wakes nobody.
+/// Releases as another process does: it wakes nobody.
 async fn release_silently(raw: &mut SqliteConnection) {
     let release = "UPDATE leasehold_leases SET owner = NULL, seq = seq + 1, expires_us = 0";
     sqlx::query(release).execute(raw).await.expect("released");
@@ -63,14 +62,9 @@ async fn the_first_waiter_retries_for_a_new_holder_only_if_that_helps() {
         ("seq = seq + 1", false),
         ("clock_id = 'another clock+0.0'", true),
         ("expires_us = expires_us - ttl_us / 2", true),
-        ("info = (SELECT info FROM leasehold_leases WHERE name = 'read')", true),
+        (r#"info = '{"label":"readers","meta":{"leasehold.readers":"emulated"}}'"#, true),
     ] {
         let (fixture, ttl) = (Fixture::new().await, Duration::from_secs(600));
-        // Its readers start a group, as those of an earlier release do.
-        fixture.drop_readers().await;
-        let client = LeaseClient::new(fixture.refusing().await, &fixture.watchdog);
-        fixture.backend.prepare().await.expect("extended");
-        let _reader = client.lock("read").shared().acquire().await.expect("shared");
         grant(&fixture.backend, "n", ttl).await;
         let mut waiter = fixture.backend.waiter(&request("n", ttl)).await.expect("a waiter");
         let mut seen = refusal(&fixture.backend, "n", ttl).await;
@@ -111,16 +105,8 @@ async fn steps_of_a_look(fixture: &Fixture, waiters: i64) -> usize {
 }
 
 #[tokio::test]
-async fn a_look_costs_the_same_in_a_long_queue_once_the_file_has_its_index() {
+async fn a_look_costs_the_same_in_a_long_queue() {
     let fixture = Fixture::new().await;
     let short = steps_of_a_look(&fixture, 10).await;
     assert_eq!(steps_of_a_look(&fixture, 500).await, short);
-    sqlx::query("DROP INDEX leasehold_queue").execute(&mut fixture.raw().await).await.expect("dropped");
-    for (schema, is_constant) in [(SchemaMode::Refuse, false), (SchemaMode::Auto, true)] {
-        let mut config = SqliteConfig::new(fixture.path());
-        config.schema = schema;
-        let backend = SqliteBackend::connect(config, fixture.context()).await.expect("connected");
-        assert_eq!(backend.profile().order, Order::Fifo);
-        assert_eq!(steps_of_a_look(&fixture, 500).await == short, is_constant, "{schema:?}");
-    }
 }

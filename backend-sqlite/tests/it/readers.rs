@@ -1,10 +1,10 @@
-//! Readers, where SQLite differs from other stores: older files and clients, other clocks, other processes.
+//! Readers, where SQLite differs from other stores: other clocks, other processes.
 
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, Declared, ForceRelease, Grant, LeaseAdmin as _, LeaseBackend, LostCause, Mode,
-    Page, Released, RenewAnswer, Renewal,
+    AcquireRequest, Attempt, ForceRelease, Grant, LeaseAdmin as _, LeaseBackend, LostCause, Mode, Released,
+    RenewAnswer, Renewal,
 };
 use leasehold_sqlite::SqliteBackend;
 
@@ -54,32 +54,6 @@ async fn assert_revoked(backend: &SqliteBackend, grant: &Grant, operator: &str) 
         matches!(&answer, RenewAnswer::Lost(LostCause::Revoked { by, .. }) if by == operator),
         "{answer:?}"
     );
-}
-
-#[tokio::test]
-async fn an_older_file_gets_readers_when_it_can_and_its_clients_see_a_writer() {
-    let fixture = Fixture::new().await;
-    fixture.drop_readers().await;
-    let old = fixture.refusing().await;
-    let mut raw = fixture.raw().await;
-    sqlx::raw_sql("BEGIN IMMEDIATE").execute(&mut raw).await.expect("locked");
-    assert_eq!(fixture.rival().await.profile().shared, Declared::No, "a busy file still opens");
-    sqlx::raw_sql("COMMIT").execute(&mut raw).await.expect("unlocked");
-    let new = fixture.rival().await;
-    assert_eq!((old.profile().shared, new.profile().shared), (Declared::No, Declared::Yes));
-
-    let readers = [granted(&new, &shared(TTL)).await, granted(&new, &shared(TTL)).await];
-    let holder = refusal(&old, "n", TTL).await.holder.expect("held");
-    assert_eq!((holder.token, holder.is_shared), (readers[1].token, false));
-    assert_eq!(old.list("", &Page::first()).await.expect("listed").len(), 1);
-    let writer = enqueue(&old, request("n", TTL)).await;
-    assert!(matches!(attempt(&new, &shared(TTL)).await, Attempt::Held(seen) if seen.is_behind_writer));
-    force(&old, &readers[0], "old").await;
-    assert!(served(writer).await.token > holder.token);
-    assert!(matches!(attempt(&new, &shared(TTL)).await, Attempt::Held(_)), "the old list does not count");
-    for reader in &readers {
-        assert_revoked(&new, reader, "old").await;
-    }
 }
 
 #[tokio::test]

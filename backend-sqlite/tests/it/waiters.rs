@@ -33,35 +33,12 @@ async fn list(backend: &SqliteBackend) -> Vec<(String, HoldMode)> {
 }
 
 #[tokio::test]
-async fn a_file_of_an_earlier_release_lists_its_waiters_and_gets_notes_when_it_may() {
+async fn waiters_are_listed_in_order_with_their_modes() {
     let (fixture, clock) = stopped().await;
-    fixture.drop_waiter_notes().await;
-    let old = fixture.refusing().await;
-    let _first = join(&old, &clock, "first", Mode::Shared).await;
-    let new = fixture.rival().await;
-    let _second = join(&new, &clock, "second", Mode::Shared).await;
-    let _third = join(&old, &clock, "third", Mode::Exclusive).await;
-    let _fourth = join(&new, &clock, "fourth", Mode::Exclusive).await;
-    let (exclusive, shared) = (HoldMode::Exclusive, HoldMode::Shared);
-    let expected = [("", shared), ("second", shared), ("", exclusive), ("fourth", exclusive)];
-    assert_eq!(list(&new).await, expected.map(|(label, mode)| (label.to_owned(), mode)));
-    assert_eq!(list(&old).await, expected.map(|(_, mode)| (String::new(), mode)));
-}
-
-#[tokio::test]
-async fn a_file_without_readers_lists_writers_and_one_without_a_queue_says_so() {
-    let (fixture, clock) = stopped().await;
-    fixture.drop_readers().await;
-    let old = fixture.refusing().await;
-    let mut waiter = join(&old, &clock, "unnamed", Mode::Exclusive).await;
-    assert_eq!(list(&old).await, [(String::new(), HoldMode::Exclusive)]);
-    waiter.leave().await;
-
-    let drop = "DROP TABLE leasehold_waiters; DROP TRIGGER leasehold_waiters_updated; DROP TRIGGER leasehold_waiters_inserted";
-    sqlx::raw_sql(drop).execute(&mut fixture.raw().await).await.expect("dropped");
-    let oldest = fixture.refusing().await;
-    assert_eq!(oldest.waiters(&name("n")).await.expect("read"), None);
-    oldest.collect().await.expect("the clean-up needs no queue");
+    let _first = join(&fixture.backend, &clock, "first", Mode::Shared).await;
+    let _second = join(&fixture.rival().await, &clock, "second", Mode::Exclusive).await;
+    let expected = [("first".to_owned(), HoldMode::Shared), ("second".to_owned(), HoldMode::Exclusive)];
+    assert_eq!(list(&fixture.backend).await, expected);
 }
 
 #[tokio::test]

@@ -5,10 +5,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{
-    Attempt, LeaseBackend, LeaseClient, Order, ReleaseRequest, Released, Settings, TryAcquire,
-};
-use leasehold_sqlite::{SchemaMode, SqliteBackend, SqliteConfig};
+use leasehold_core::{Attempt, LeaseBackend, LeaseClient, ReleaseRequest, Released, Settings, TryAcquire};
+use leasehold_sqlite::SqliteBackend;
 
 use crate::support::*;
 
@@ -253,28 +251,4 @@ async fn attempts_cut_off_at_random_leave_nothing() {
         (left == 0).then_some(())
     })
     .await;
-}
-
-/// The queue is added where that is allowed. Elsewhere waiting works as it did.
-#[tokio::test]
-async fn a_file_without_a_queue_gets_one_or_works_without() {
-    let fixture = Fixture::new().await;
-    let drop_queue = "DROP TABLE leasehold_waiters; DROP TRIGGER leasehold_waiters_updated; DROP TRIGGER leasehold_waiters_inserted";
-    sqlx::raw_sql(drop_queue).execute(&mut fixture.raw().await).await.expect("dropped");
-    for (schema, order, waiting) in
-        [(SchemaMode::Refuse, Order::Unordered, None), (SchemaMode::Auto, Order::Fifo, Some(1))]
-    {
-        let mut config = SqliteConfig::new(fixture.dir.path().join("leases.db"));
-        config.schema = schema;
-        let backend = SqliteBackend::connect(config, fixture.watchdog.context()).await.expect("connected");
-        assert_eq!(backend.profile().order, order);
-        let held = grant(&backend, "n", TTL).await;
-        let wanted = request("n", TTL);
-        let mut waiter = backend.waiter(&wanted).await.expect("a waiter");
-        assert_eq!(backend.inspect(&name("n")).await.expect("answered").waiting, waiting);
-        let seen = refusal(&backend, "n", TTL).await;
-        tokio::join!(waiter.wait(&seen), release(&backend, &held));
-        let Attempt::Granted(next) = attempt(&backend, &wanted).await else { panic!("{order:?}: refused") };
-        release(&backend, &next).await;
-    }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 pub use leasehold_conformance::fixtures::*;
 use leasehold_core::{BackendContext, Watchdog};
-use leasehold_sqlite::{SchemaMode, SqliteBackend, SqliteConfig};
+use leasehold_sqlite::{SqliteBackend, SqliteConfig};
 use sqlx::sqlite::SqliteConnectOptions;
 use sqlx::{ConnectOptions, SqliteConnection};
 
@@ -55,26 +55,6 @@ impl Fixture {
         SqliteBackend::connect_with_clock_id(config, self.context(), clock_id.to_owned())
             .await
             .expect("connect")
-    }
-
-    /// Another backend on the same file, which adds nothing to its tables.
-    pub async fn refusing(&self) -> SqliteBackend {
-        let mut config = SqliteConfig::new(self.path());
-        config.schema = SchemaMode::Refuse;
-        SqliteBackend::connect(config, self.context()).await.expect("connect")
-    }
-
-    /// Leaves the tables as 0.1.5 made them.
-    pub async fn drop_waiter_notes(&self) {
-        let drop = "ALTER TABLE leasehold_waiters DROP COLUMN waiter_note";
-        sqlx::raw_sql(drop).execute(&mut self.raw().await).await.expect("dropped");
-    }
-
-    /// Leaves the tables as 0.1.3 made them.
-    pub async fn drop_readers(&self) {
-        self.drop_waiter_notes().await;
-        let drop = "ALTER TABLE leasehold_leases DROP COLUMN readers; ALTER TABLE leasehold_waiters DROP COLUMN is_shared";
-        sqlx::raw_sql(drop).execute(&mut self.raw().await).await.expect("dropped");
     }
 
     /// A connection beside leasehold's, as a person with the sqlite3 program has.
