@@ -19,8 +19,6 @@ use crate::{Counters, Mode, Pooler, PostgresConfig, SCHEME};
 #[derive(Clone, Debug)]
 pub struct PostgresBackend {
     pub(crate) store: Arc<Store>,
-    /// Follows from the tables as they were when it connected.
-    profile: &'static Profile,
 }
 
 impl PostgresBackend {
@@ -70,41 +68,35 @@ impl PostgresBackend {
         profile
     };
 
-    /// Connects to the primary, creates missing tables if allowed, and rejects a server that cannot keep
+    /// Connects to the primary, creates or upgrades the tables if allowed, and rejects a server that cannot keep
     /// leases.
     ///
     /// # Errors
     /// | kind | when |
     /// |---|---|
-    /// | [`ConfigInvalid`](leasehold_core::ErrorKind::ConfigInvalid) | a setting is wrong; certificates do not fit; tables are missing and must not be made, or newer; the server is too old, or a pooler stands between that was not declared, in [`Mode::Advisory`]; the schema has objects of others under our names |
+    /// | [`ConfigInvalid`](leasehold_core::ErrorKind::ConfigInvalid) | a setting is wrong; certificates do not fit; tables are missing or old and must not be changed, or newer; the server is too old, or a pooler stands between that was not declared, in [`Mode::Advisory`]; the schema has objects of others under our names |
     /// | [`PermissionDenied`](leasehold_core::ErrorKind::PermissionDenied) | the login or a right is refused |
     /// | [`Unavailable`](leasehold_core::ErrorKind::Unavailable) | nobody listens there, no host is a primary, the server is starting or full |
     /// | [`Closed`](leasehold_core::ErrorKind::Closed) | the watchdog behind `context` has stopped |
     ///
     /// # Cancel safety
-    /// Missing tables may have been created; no lease is touched.
+    /// The tables may have been created or upgraded; no lease is touched.
     pub async fn connect(config: PostgresConfig, context: BackendContext) -> Result<Self, BackendError> {
         context.report_timeouts(config.connect_timeout, config.op_timeout);
-        let store = Store::connect(config, context).await?;
-        let profile = Self::profile_of(store.config.mode, store.config.pooler, store.statements.has_queue());
-        Ok(PostgresBackend { store, profile })
+        Ok(PostgresBackend { store: Store::connect(config, context).await? })
     }
 
-    pub(crate) fn profile_of(mode: Mode, pooler: Pooler, has_queue: bool) -> &'static Profile {
-        const ROWS: Profile = PostgresBackend::PROFILE.with_order(Order::Unordered).with_shared(Declared::No);
-        const LOCKS: Profile = PostgresBackend::ADVISORY.with_order(Order::Unordered);
-        match (mode, pooler, has_queue) {
-            (Mode::Rows, Pooler::None, true) => &Self::PROFILE,
-            (Mode::Rows, Pooler::None, false) => &ROWS,
-            (Mode::Rows, Pooler::Session, true) => {
-                const { &ROWS.with_wait(WaitMode::Poll).with_shared(Declared::Yes) }
+    pub(crate) fn profile_of(config: &PostgresConfig) -> &'static Profile {
+        match (config.mode, config.pooler) {
+            (Mode::Rows, Pooler::None) => &Self::PROFILE,
+            (Mode::Rows, Pooler::Session) => {
+                const { &Self::PROFILE.with_order(Order::Unordered).with_wait(WaitMode::Poll) }
             }
-            (Mode::Rows, Pooler::Session, false) => const { &ROWS.with_wait(WaitMode::Poll) },
-            (Mode::Rows, Pooler::Transaction, true) => &Self::POOLED,
-            (Mode::Rows, Pooler::Transaction, false) => const { &Self::POOLED.with_shared(Declared::No) },
-            (Mode::Advisory, Pooler::Session, _) => const { &LOCKS.with_wait(WaitMode::Poll) },
-            (Mode::Advisory, _, true) => &Self::ADVISORY,
-            (Mode::Advisory, _, false) => &LOCKS,
+            (Mode::Rows, Pooler::Transaction) => &Self::POOLED,
+            (Mode::Advisory, Pooler::Session) => {
+                const { &Self::ADVISORY.with_order(Order::Unordered).with_wait(WaitMode::Poll) }
+            }
+            (Mode::Advisory, _) => &Self::ADVISORY,
         }
     }
 
@@ -146,7 +138,7 @@ impl PostgresBackend {
 #[async_trait]
 impl LeaseBackend for PostgresBackend {
     fn profile(&self) -> &Profile {
-        self.profile
+        Self::profile_of(&self.store.config)
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {

@@ -29,7 +29,6 @@ use leasehold_backend_common::listen::Hub;
 use leasehold_backend_common::per_runtime::{self, PerRuntime};
 use leasehold_backend_common::{Flag, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, ErrorKind, QueueEntries};
-use parking_lot::Mutex;
 use sqlx::postgres::PgRow;
 
 use crate::conn::connector::Connector;
@@ -40,7 +39,7 @@ use crate::error::{Does, ERRORS, Spoiled};
 use crate::lease::overdue::{self, Overdue};
 use crate::lease::released::ReleasedNames;
 use crate::lease::sessions::Sessions;
-use crate::statements::{Dialect, Literal, PgQuery, Statement};
+use crate::statements::{Literal, PgQuery, Statement, Statements};
 use crate::wait::bells::Bells;
 use crate::wait::calls::ListenerCalls;
 use crate::{Mode, Pooler, PostgresConfig};
@@ -76,7 +75,7 @@ pub(crate) struct Budget {
 pub(crate) struct Store {
     pub(crate) config: Arc<PostgresConfig>,
     pub(crate) context: BackendContext,
-    pub(crate) statements: Arc<Dialect>,
+    pub(crate) statements: Arc<Statements>,
     pub(crate) conn: Arc<Connector>,
     pub(crate) entries: Arc<QueueEntries>,
     /// Where releases are told.
@@ -86,8 +85,6 @@ pub(crate) struct Store {
     pub(crate) listener_calls: ListenerCalls,
     /// The server has refused a [heartbeat](crate::wait::heartbeats), for example for lack of permissions.
     pub(crate) lacks_heartbeats: AtomicBool,
-    /// When this client last looked for the column `queue`.
-    pub(crate) queue_sought_at: Mutex<BootTime>,
     pub(crate) released: ReleasedNames,
     /// Leases that are session-level locks.
     pub(crate) sessions: Sessions,
@@ -117,7 +114,6 @@ impl Store {
             bells: Bells::new(),
             listener_calls: ListenerCalls::default(),
             lacks_heartbeats: AtomicBool::new(false),
-            queue_sought_at: Mutex::new(conn.now()),
             released: ReleasedNames::default(),
             // Overdue calls always leave one for the next try.
             renewals: Pool::new(Purpose::Renewals, overdue::POOLED_MAX + 1),
@@ -135,9 +131,9 @@ impl Store {
         self.context.now()
     }
 
-    /// Whether it grants readers and permits itself. Their order needs the queue.
+    /// Whether it grants readers and permits itself.
     pub(crate) fn has_modes(&self) -> bool {
-        self.config.mode == Mode::Rows && self.statements.has_queue()
+        self.config.mode == Mode::Rows
     }
 
     /// A call that begins now.

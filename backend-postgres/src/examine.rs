@@ -17,7 +17,7 @@ const SETTINGS: &str = include_str!("sql/examine.sql");
 
 /// All diagnoses that this backend can report.
 pub const DIAGNOSES: &[&Diagnosis] =
-    &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY, &NO_QUEUE, &NO_CLEAN_UP];
+    &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY, &NO_CLEAN_UP];
 
 const NO_FSYNC: Diagnosis = Diagnosis::new(
     "LH301",
@@ -51,12 +51,6 @@ const NO_HISTORY: Diagnosis = Diagnosis::new(
     Severity::Note,
     "Leases work; this role may not keep the audit trail.",
     "Grant what the message names, if this role is to keep it.",
-);
-const NO_QUEUE: Diagnosis = Diagnosis::new(
-    "LH306",
-    Severity::Note,
-    "The tables have no queue. Leases work, but waiters are not served in order, and each release wakes all of them.",
-    "Run `leasehold init` as the owner of the tables.",
 );
 const NO_CLEAN_UP: Diagnosis = Diagnosis::new(
     "LH307",
@@ -97,9 +91,6 @@ impl Examine for PostgresBackend {
         }
         if schema::may_write_history(OP, &self.store).await? == Some(false) {
             found.push(NO_HISTORY.found("it needs SELECT, INSERT and DELETE on the table history"));
-        }
-        if !schema::has_queue(OP, store).await? {
-            found.push(NO_QUEUE.found("the table leases or locks lacks the column queue"));
         }
         if !schema::may_delete_fences(OP, store).await? {
             found.push(NO_CLEAN_UP.found("the role lacks DELETE on the table fence"));

@@ -109,12 +109,10 @@ const VARIANTS: &[(&str, &[&str])] = &[
     ("-- reader", &["join_reader"]),
 ];
 
-/// The text of the statement `name`. Without a queue, the lines that end in `-- queue` are dropped and the column reads as NULL.
-pub(crate) fn expand(name: &str, sql: &str, has_queue: bool) -> String {
-    let belongs = |line: &&str| {
-        (has_queue || !line.ends_with("-- queue"))
-            && VARIANTS.iter().all(|(tag, names)| !line.ends_with(tag) || names.contains(&name))
-    };
+/// The text of the statement `name`.
+pub(crate) fn expand(name: &str, sql: &str) -> String {
+    let belongs =
+        |line: &&str| VARIANTS.iter().all(|(tag, names)| !line.ends_with(tag) || names.contains(&name));
     let mut text = sql.lines().filter(belongs).collect::<Vec<_>>().join("\n");
     let twin = |text: &str| text.replace("l.", "s.").replace(" l}", " s}");
     for (placeholder, fragment) in FRAGMENTS {
@@ -125,9 +123,5 @@ pub(crate) fn expand(name: &str, sql: &str, has_queue: bool) -> String {
             }
         }
     }
-    if has_queue {
-        text
-    } else {
-        text.replace("l.queue", "(NULL::text[])").replace("s.queue", "(NULL::text[])")
-    }
+    text
 }

@@ -1,5 +1,5 @@
-//! Tables: made on first use, mended where one is missing, and refused when they are newer than this version. Only
-//! [`prepare`] alters a table that exists.
+//! Tables: made on first use, upgraded when an earlier release made them, mended where one is missing, and refused when
+//! they are newer than this version.
 //!
 //! A table or function that has one of our names but was not created by leasehold is never used or altered
 //! (`sql/foreign.sql`).
@@ -9,7 +9,6 @@
 //! and finds the work done.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use leasehold_backend_common::call::Call;
 use leasehold_core::{Absence, BackendError, ErrorKind};
@@ -28,9 +27,6 @@ const CURRENT: i64 = 1;
 const TABLES: [&str; 5] = ["meta", "leases", "locks", "fence", "fence_values"];
 /// The lock under which tables are made; any number that nobody else uses.
 const LOCK: i64 = 0x6c65_6173_6568_6f6c;
-
-/// On tables without a queue, attempts look for one at most this often.
-const SEEK_QUEUE_EVERY: Duration = Duration::from_secs(5);
 
 const SCHEMA: &str = include_str!("sql/schema.sql");
 const ADD_QUEUE: &str = include_str!("sql/add_queue.sql");
@@ -64,46 +60,17 @@ pub fn rights_sql(namespace: &Namespace, role: &str) -> String {
 /// [`ErrorKind::ConfigInvalid`] when they are missing or old and must not be made, or newer than this code;
 /// [`ErrorKind::PermissionDenied`] when a right is missing, which the message names.
 pub(crate) async fn ensure(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<(), BackendError> {
-    if usable(call, store, purpose).await?.has_queue {
-        store.statements.use_queue(&store.config.namespace, store.config.mode);
-    }
-    Ok(())
+    usable(call, store, purpose).await.map(drop)
 }
 
-/// Starts to use a queue that was added after this client connected. Otherwise it would pass the waiters of younger clients.
-pub(crate) async fn adopt_queue(call: Call<'_>, store: &Arc<Store>) -> Result<(), BackendError> {
-    {
-        let (now, mut sought_at) = (store.now(), store.queue_sought_at.lock());
-        if now < *sought_at + SEEK_QUEUE_EVERY {
-            return Ok(());
-        }
-        *sought_at = now;
-    }
-    let query = || store.statements.found_queue.query();
-    if !store.run(call, Does::Read, store.idle_purpose(), query).await?.is_empty() {
-        store.statements.use_queue(&store.config.namespace, store.config.mode);
-    }
-    Ok(())
-}
-
-/// As [`ensure`], and adds what leases can do without: the queue, and the audit table if this role owns the others.
+/// As [`ensure`], and adds the audit table, which leases can do without, if this role owns the others.
 pub(crate) async fn prepare(op: &'static str, store: &Arc<Store>) -> Result<(), BackendError> {
     let found = usable(store.new_call(op), store, Purpose::Calls).await?;
     let may_create = found.is_owner && store.config.schema != SchemaMode::Refuse && found.foreign.is_empty();
     if may_create && may_write_history(op, store).await?.is_none() {
         create(store.new_call(op), store, Purpose::Calls, "the table of the audit trail is missing").await?;
     }
-    if found.has_queue {
-        return Ok(());
-    }
-    let block = format!("DO $queue$ {} $queue$;", in_schema(ADD_QUEUE, &store.config.namespace));
-    let what = "the tables of leasehold lack the columns for the queue of waiters";
-    change(store.new_call(op), store, Purpose::Calls, what, &block).await
-}
-
-/// Whether the tables have the queue now.
-pub(crate) async fn has_queue(op: &'static str, store: &Arc<Store>) -> Result<bool, BackendError> {
-    Ok(Found::look(store.new_call(op), store, Purpose::Calls).await?.has_queue)
+    Ok(())
 }
 
 /// Whether this role may write the table `history`; none if it is missing.
@@ -139,8 +106,7 @@ async fn usable(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<
             let may: bool = get(op, rows.first().ok_or_else(|| strange(op, Does::Read))?, "may")?;
             return Err(match may {
                 true => {
-                    let profile =
-                        PostgresBackend::profile_of(store.config.mode, store.config.pooler, true).clone();
+                    let profile = PostgresBackend::profile_of(&store.config).clone();
                     let free_connections = store.free_connections(op).await?;
                     Absence { profile, has_audit_log: true, free_connections }.into()
                 }
@@ -153,7 +119,31 @@ async fn usable(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<
             return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, what));
         }
     }
+    if !found.has_queue {
+        upgrade(call, store, purpose).await?;
+    }
     Ok(found)
+}
+
+/// Adds the column `queue` to the tables of 0.1.1.
+async fn upgrade(call: Call<'_>, store: &Arc<Store>, purpose: Purpose) -> Result<(), BackendError> {
+    let namespace = &store.config.namespace;
+    let refuse = |kind, obstacle: &str| {
+        let schema = namespace.as_str();
+        let message = format!(
+            "the tables of leasehold in schema {schema} are from an earlier release, and {obstacle}: run \
+             `leasehold init` as their owner, or apply the output of `leasehold init --print`"
+        );
+        ERRORS.refused(call.op(), kind, message)
+    };
+    if store.config.schema == SchemaMode::Refuse {
+        return Err(refuse(ErrorKind::ConfigInvalid, "a client with schema=refuse does not upgrade them"));
+    }
+    let block = format!("DO $queue$ {} $queue$;", in_schema(ADD_QUEUE, namespace));
+    change(call, store, purpose, &block).await.map_err(|e| match e.kind() {
+        ErrorKind::PermissionDenied => refuse(e.kind(), "this role may not upgrade them"),
+        _ => e,
+    })
 }
 
 /// Creates the tables that are missing; `what` says which, for an error.
@@ -163,30 +153,12 @@ pub(crate) async fn create(
     purpose: Purpose,
     what: &str,
 ) -> Result<(), BackendError> {
-    let sql = in_schema(&SCHEMA.replace("{add_queue}", ""), &store.config.namespace);
-    change(call, store, purpose, what, &sql).await
-}
-
-/// Runs DDL, one client at a time.
-async fn change(
-    call: Call<'_>,
-    store: &Arc<Store>,
-    purpose: Purpose,
-    what: &str,
-    sql: &str,
-) -> Result<(), BackendError> {
     let op = call.op();
     if store.config.schema == SchemaMode::Refuse {
         let message = format!("{what}, and schema=refuse forbids creating them: run `leasehold init`");
         return Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message));
     }
-    let text = format!("{}; SELECT pg_advisory_xact_lock({LOCK}); {sql} COMMIT", store.conn.begin);
-    let made = store
-        .with_session(call, Does::Write, purpose, async |session: &mut Session| {
-            session.run_text(op, Does::Write, text).await.map(drop)
-        })
-        .await;
-    made.map_err(|e| match e.kind() {
+    change(call, store, purpose, &schema_sql(&store.config.namespace)).await.map_err(|e| match e.kind() {
         ErrorKind::PermissionDenied => {
             // The rest of the inner message repeats the advice.
             let cause = e.message().split(". Nothing was changed").next().unwrap_or_default();
@@ -194,6 +166,14 @@ async fn change(
         }
         _ => e,
     })
+}
+
+/// Runs DDL, one client at a time.
+async fn change(call: Call<'_>, store: &Arc<Store>, purpose: Purpose, sql: &str) -> Result<(), BackendError> {
+    let op = call.op();
+    let text = format!("{}; SELECT pg_advisory_xact_lock({LOCK}); {sql} COMMIT", store.conn.begin);
+    let run = async |session: &mut Session| session.run_text(op, Does::Write, text).await.map(drop);
+    store.with_session(call, Does::Write, purpose, run).await
 }
 
 fn may_not_create(op: &'static str, what: &str, cause: &str) -> BackendError {

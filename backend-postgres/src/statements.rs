@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::panic::UnwindSafe;
-use std::sync::{Arc, LazyLock, OnceLock};
+use std::sync::{Arc, LazyLock};
 
 use leasehold_core::{LeaseName, Token};
 use sqlx::AssertSqlSafe;
@@ -85,37 +85,10 @@ pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
         .replace('\u{0}', ".")
 }
 
-/// The statements for the tables that a client found.
-#[derive(Debug)]
-pub(crate) struct Dialect {
-    plain: Statements,
-    queued: OnceLock<Statements>,
-}
-
-impl Dialect {
-    pub(crate) fn new(namespace: &Namespace, mode: Mode) -> Self {
-        Dialect { plain: Statements::new(namespace, mode, false), queued: OnceLock::new() }
-    }
-
-    pub(crate) fn use_queue(&self, namespace: &Namespace, mode: Mode) {
-        self.queued.get_or_init(|| Statements::new(namespace, mode, true));
-    }
-
+impl Statements {
     /// The statements that answer one row about the tables and this role's rights on them.
     pub(crate) fn look_sql(&self) -> String {
         format!("{}; {}", self.found_meta.with(&[]), self.found.with(&[]))
-    }
-
-    pub(crate) fn has_queue(&self) -> bool {
-        self.queued.get().is_some()
-    }
-}
-
-impl std::ops::Deref for Dialect {
-    type Target = Statements;
-
-    fn deref(&self) -> &Statements {
-        self.queued.get().unwrap_or(&self.plain)
     }
 }
 
@@ -138,7 +111,7 @@ macro_rules! statements {
         }
 
         impl Statements {
-            fn new(namespace: &Namespace, mode: Mode, has_queue: bool) -> Self {
+            pub(crate) fn new(namespace: &Namespace, mode: Mode) -> Self {
                 let lazy = |name: &'static str, text: &'static str| {
                     #[cfg(leasehold_mutants)]
                     let planted = crate::lease::planted::instead_of(name, text);
@@ -146,7 +119,7 @@ macro_rules! statements {
                     LazyStatement::new(Box::new(move || {
                         #[cfg(leasehold_mutants)]
                         let text = &planted;
-                        let mut text = expand(name, text, has_queue);
+                        let mut text = expand(name, text);
                         let is_of_locks = match mode {
                             Mode::Rows => name == "other_mode",
                             Mode::Advisory => SHARED.contains(&name),
@@ -208,7 +181,6 @@ statements! {
     force_release = "sql/force_release.sql",
     found = "sql/found.sql",
     found_meta = "sql/found_meta.sql",
-    found_queue = "sql/found_queue.sql",
     heartbeat = "sql/heartbeat.sql",
     highest = "sql/highest.sql",
     history_append = "sql/history_append.sql",
@@ -265,8 +237,8 @@ mod tests {
     #[test]
     fn statements_are_put_into_the_schema_and_nowhere_else() {
         let namespace = Namespace::new("other_1").expect("legal");
-        let Statements { acquire, session, .. } = Statements::new(&namespace, Mode::Rows, true);
-        let locks = Statements::new(&namespace, Mode::Advisory, true);
+        let Statements { acquire, session, .. } = Statements::new(&namespace, Mode::Rows);
+        let locks = Statements::new(&namespace, Mode::Advisory);
         for of_locks in [
             &locks.look,
             &locks.renew,

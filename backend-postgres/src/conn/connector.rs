@@ -11,7 +11,7 @@ use crate::PostgresConfig;
 use crate::conn::abandoned::Abandoned;
 use crate::conn::settings::begin;
 use crate::error::ERRORS;
-use crate::statements::Dialect;
+use crate::statements::Statements;
 
 /// Held by whatever keeps a socket open, so that closing the backend can wait for an orderly end.
 pub(crate) type InUse = watch::Receiver<()>;
@@ -20,7 +20,7 @@ pub(crate) type InUse = watch::Receiver<()>;
 pub(crate) struct Connector {
     pub(crate) config: Arc<PostgresConfig>,
     pub(crate) context: BackendContext,
-    pub(crate) statements: Arc<Dialect>,
+    pub(crate) statements: Arc<Statements>,
     pub(crate) clock: ServerClock,
     pub(crate) pace: Pace,
     /// How a transaction begins behind a pooler.
@@ -37,7 +37,7 @@ pub(crate) struct Connector {
 impl Connector {
     pub(crate) fn new(config: PostgresConfig, context: BackendContext) -> Self {
         Connector {
-            statements: Arc::new(Dialect::new(&config.namespace, config.mode)),
+            statements: Arc::new(Statements::new(&config.namespace, config.mode)),
             clock: ServerClock::default(),
             pace: Pace::new(context.clone(), config.op_timeout),
             begin: begin(&config).into(),

@@ -122,7 +122,7 @@ impl Store {
         let mut session = seat.turn(&self.context, deadline).await;
         let cut_off_ms = cut_off_ms(request.store_ttl);
         let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
-        let Statements { lock_acquire, lock_reacquire, .. } = &**self.statements;
+        let Statements { lock_acquire, lock_reacquire, .. } = &*self.statements;
         let is_guessed = session.as_ref().is_some_and(|held| !held.has_lease)
             && self.released.take(&request.name, self.now()) == Some(Hint::OwnRelease);
         let first = if is_guessed { lock_reacquire } else { lock_acquire };

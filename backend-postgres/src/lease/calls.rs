@@ -17,7 +17,7 @@ use crate::lease::not_after::NotAfter;
 use crate::lease::record::{Look, get, has_outlasted, micros, or_zero};
 use crate::lease::released::Hint;
 use crate::statements::{Literal, PgQuery, Statement};
-use crate::{Mode, Pooler, schema};
+use crate::{Mode, Pooler};
 
 /// Longest `keep_for`: what is longer is for ever.
 const KEEP_MAX: Duration = Duration::from_secs(100 * 366 * 24 * 3600);
@@ -82,9 +82,6 @@ impl Store {
         let limit = self.config.op_timeout.min(request.store_ttl);
         let (mut call, latest) = (self.lease_call(OP, request.store_ttl), self.now() + request.store_ttl);
         self.overdue.forget(&request.name, request.owner);
-        if !self.statements.has_queue() {
-            Box::pin(schema::adopt_queue(call, self)).await?;
-        }
         let (mut late, mut raced) = (0, 0);
         loop {
             match self.attempt_once(call, request, latest).await? {

@@ -22,7 +22,7 @@ WITH ahead AS MATERIALIZED (
              WHERE l.name = $1) AS q
      WHERE NOT q.is_past AND {is_live e}
 ), seen AS MATERIALIZED (
-    -- Clients of 0.1.2 wait in a permit's own queue. The subquery hides the array's length, so that the plan is cached.
+    -- A permit's own queue counts, as for any name. The subquery hides the array's length, so that the plan is cached.
     SELECT w.name, w.nr::int, l.format, l.expires_at,
            coalesce(l.expires_at > clock_timestamp() OR NOT {is_next l}, false) AS is_taken,
            coalesce(l.expires_at > clock_timestamp() AND l.owner = $2, false) AS is_own

@@ -1,5 +1,4 @@
--- Adds the queue of waiters to tables of an earlier release. Leases work without the column, and clients that do not know
--- it ignore it, so it is part of version 1.
+-- Adds the queue of waiters to the tables of 0.1.1. They stay at version 1, so running clients are not refused.
 DECLARE
     changed text[] := ARRAY(
         SELECT t FROM unnest('{locks,leases}'::text[]) AS t
@@ -20,7 +19,7 @@ WHILE cardinality(changed) > 0 LOOP
     EXCEPTION WHEN lock_not_available THEN
         tries_left := tries_left - 1;
         IF tries_left = 0 THEN
-            RAISE EXCEPTION 'the queue was not added, because another transaction uses the tables of leasehold, perhaps a backup. Leases still work; retry when it has ended'
+            RAISE EXCEPTION 'the tables of leasehold need an upgrade, but another transaction uses them, perhaps a backup. When it has ended, retry or run `leasehold init`'
                   USING ERRCODE = 'LH006';
         END IF;
         PERFORM pg_sleep(0.1);

@@ -3,8 +3,7 @@
 --
 -- $1 name  $2 owner  $3 ttl of the entry, ms  $4 earlier keys of this session, which are unlocked  $5 the entry's mode
 -- Returns one row. `left_ms` is what remains of the entry in the row, or NULL if the waiter has to run `join.sql`: it has no
--- entry, the first entry has expired, the lock is open to that entry, or its release would not notify. It also does so if the entry
--- has lost its mode, which `extend.sql` of 0.1.3 drops.
+-- entry, the first entry has expired, the lock is open to that entry, or its release would not notify.
 SELECT CASE WHEN pg_try_advisory_lock_shared(w.key) THEN w.key END AS key,
        (SELECT count(pg_advisory_unlock_shared(k)) FROM unnest($4::bigint[]) AS k) AS unlocked,
        (SELECT max(left(e, 13))::bigint - w.now FROM unnest(l.queue) AS e

@@ -6,15 +6,14 @@
 -- Returns how long the holder or an earlier waiter blocks the name, in ms. No row, or zero: it is this waiter's turn.
 --
 -- `join_polling` locks nothing and returns no row if $5 other polling waiters have an entry. Theirs expire on a whole second,
--- which marks them in a way that earlier releases can parse.
+-- which marks them.
 UPDATE leasehold.leases AS l
-   SET
-       queue = (SELECT CASE WHEN w.entry = ANY (q.live) OR cardinality(q.live) >= 1024 -- queue
-                            THEN q.live ELSE q.live || w.entry END -- queue
-                  FROM (SELECT ARRAY(SELECT CASE WHEN right(e, 8) = {ticket} THEN w.entry ELSE e END -- queue
-                                       FROM unnest(l.queue) AS e -- queue
-                                      WHERE right(e, 8) = {ticket} -- queue
-                                         OR e BETWEEN w.now::text AND (w.now + {entry_ms_max})::text) AS live) AS q), -- queue
+   SET queue = (SELECT CASE WHEN w.entry = ANY (q.live) OR cardinality(q.live) >= 1024
+                            THEN q.live ELSE q.live || w.entry END
+                  FROM (SELECT ARRAY(SELECT CASE WHEN right(e, 8) = {ticket} THEN w.entry ELSE e END
+                                       FROM unnest(l.queue) AS e
+                                      WHERE right(e, 8) = {ticket}
+                                         OR e BETWEEN w.now::text AND (w.now + {entry_ms_max})::text) AS live) AS q),
        waited = true, token_at = clock_timestamp()
   FROM (SELECT n.now, (n.now + $3
                        + 999 - (n.now + $3 + 999) % 1000 -- polling
@@ -31,5 +30,5 @@ RETURNING CASE
                THEN ceil(1000 * extract(epoch FROM LEAST(l.expires_at, now() + interval '1 hour') - clock_timestamp()))::bigint
                WHEN right(l.queue[1], 8) <> {ticket} THEN left(l.queue[1], 13)::bigint - w.now + 1
                ELSE 0 END AS blocked_ms,
-          cardinality(l.queue) AS waiting, array_position(l.queue, w.entry) <= {listed_max} AS is_listed, -- queue
+          cardinality(l.queue) AS waiting, array_position(l.queue, w.entry) <= {listed_max} AS is_listed,
           set_config('synchronous_commit', 'off', true) AS unflushed

@@ -6,7 +6,7 @@ SELECT (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.valu
        true AS present,
        l.expires_at > clock_timestamp() AS live,
        {row l},
-       (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting, -- queue
+       (SELECT count(*) FROM unnest(l.queue) AS e WHERE {is_live e}) AS waiting,
        l.revoked_owner, l.revoked_by, l.revoked_reason
   FROM leasehold.leases AS l
  WHERE l.name >= $1 AND l.name <= $2 AND starts_with(l.name, $1) AND l.name > $3

@@ -41,8 +41,8 @@ WITH seen AS MATERIALIZED (
                               THEN l.acquired_at ELSE clock_timestamp() END,
            waited      = l.queue[2] IS NOT NULL
                       OR (l.waited AND l.owner = excluded.owner AND l.expires_at > clock_timestamp()),
-           queue       = CASE WHEN right(l.queue[1], 8) = {ticket} THEN nullif(l.queue[2:], '{}') -- queue
-                              WHEN l.owner = excluded.owner THEN l.queue END, -- queue
+           queue       = CASE WHEN right(l.queue[1], 8) = {ticket} THEN nullif(l.queue[2:], '{}')
+                              WHEN l.owner = excluded.owner THEN l.queue END,
            info        = excluded.info,
            expires_at  = clock_timestamp() + $3 * interval '1 microsecond'
      WHERE l.format = 1 AND l.id = excluded.id

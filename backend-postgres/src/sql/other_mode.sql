@@ -5,6 +5,6 @@ SELECT EXISTS (
     SELECT FROM leasehold.leases AS l
      WHERE (l.name = ANY ($1::text[]) OR l.name BETWEEN $2 AND $3)
        AND (l.expires_at > clock_timestamp() OR l.format <> 1
-            OR EXISTS (SELECT FROM unnest(l.queue) AS e WHERE {is_live e}) -- queue
+            OR EXISTS (SELECT FROM unnest(l.queue) AS e WHERE {is_live e})
            )
 ) AS is_used

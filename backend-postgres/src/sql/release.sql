@@ -2,7 +2,7 @@
 -- instead is not touched.
 --
 -- $1 name  $2 owner  $3 how long the name stays taken, µs, or 0  $4 channel
--- The first waiter, or run of readers, is notified by ticket. The plain notification that follows is for clients without a queue.
+-- The first waiter, or run of readers, is notified by ticket. The plain notification that follows is for those without an entry.
 -- `release_permit` also notifies the semaphore's queue $5. It locks that row, so a waiter that joins is seen or sees the release.
 -- The row stays: its token is the next one's floor. Not '-infinity', which no time can be subtracted from.
 --

@@ -15,9 +15,6 @@ impl ListWaiters for PostgresBackend {
     async fn waiters(&self, name: &LeaseName) -> Result<Option<Vec<WaiterView>>, BackendError> {
         const OP: &str = "inspect";
         let store = &self.store;
-        if !store.statements.has_queue() {
-            return Ok(None);
-        }
         let (statement, call) = (&store.statements.waiters, store.new_call(OP));
         let query = || statement.query().bind(name.as_str().to_owned());
         let rows = match store.run_unprepared(call, Does::Read, statement, &[Literal::Name(name)]).await {

@@ -1,7 +1,7 @@
 //! The notes that name the first waiters of a queue.
 //!
-//! They are in a row of their own, because earlier releases parse the whole entry of a reader or a waiter for permits, and
-//! because each hand-over rewrites the queue. A note counts only while its waiter has an entry, so it needs no refresh.
+//! They are in a row of their own, because each hand-over rewrites the queue. A note counts only while its waiter has an
+//! entry, so it needs no refresh.
 
 use std::sync::Arc;
 use std::time::Duration;

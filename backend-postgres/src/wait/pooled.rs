@@ -119,7 +119,7 @@ impl Policy for Polling {
         let (store, request) = (&self.queue.store, &self.request);
         let (now, ttl) = (store.now(), request.store_ttl.clamp(QueueEntry::TTL_MIN, ENTRY_TTL_MAX));
         let first = || if Reservation::is_needed(seen, request) { now } else { now + jittered(JOIN_AFTER) };
-        if now >= *self.join_at.get_or_insert_with(first) && store.statements.has_queue() {
+        if now >= *self.join_at.get_or_insert_with(first) {
             reservation
                 .write(ttl, request, &store.entries, Arc::clone(&self.queue) as _, &store.context)
                 .await;

@@ -38,7 +38,7 @@ pub(super) fn query(statement: &Statement, claim: &Claim) -> PgQuery {
     statement.query().bind(claim.name.as_str().to_owned()).bind(claim.owner.as_bytes().to_vec())
 }
 
-/// What an entry has between its expiry and its ticket. Earlier releases read only those two.
+/// What an entry has between its expiry and its ticket.
 pub(super) fn mode_note(mode: Hold) -> String {
     match mode {
         Hold::Shared => "r".to_owned(),
@@ -165,9 +165,6 @@ impl WaitQueue for Queue {
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
         let store = &self.store;
-        if !store.statements.has_queue() {
-            return Ok(());
-        }
         // Mostly this runs on the I/O thread, which has the listener or the connection for renewals already.
         let purpose = if store.is_lean() { store.idle_purpose() } else { Purpose::Renewals };
         let query = || query(&store.statements.leave, claim).bind(store.channel.clone());

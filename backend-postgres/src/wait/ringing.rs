@@ -46,7 +46,7 @@ pub(crate) async fn start(
         return pooled::start(store, request).await;
     }
     let is_writer = request.mode == leasehold_core::Mode::Exclusive;
-    if !is_writer || store.config.mode != Mode::Rows || !store.statements.has_queue() {
+    if !is_writer || store.config.mode != Mode::Rows {
         return waiter::start(store, request).await;
     }
     let queue = store.new_bell(request.owner).await.map(|bell| {

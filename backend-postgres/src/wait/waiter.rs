@@ -76,10 +76,8 @@ impl Policy for Waiting {
     }
 
     async fn poll(&mut self, seen: &Contention, reservation: &mut Reservation) {
-        if self.store.statements.has_queue() {
-            let queue = Arc::new(Queue::new(&self.store));
-            reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
-        }
+        let queue = Arc::new(Queue::new(&self.store));
+        reservation.keep(seen, &self.request, &self.store.entries, queue, &self.store.context).await;
         // A reservation would not outlive a longer pause.
         let now = self.store.now();
         let began = self.woke_at.take().filter(|_| !reservation.is_live(now));
@@ -90,7 +88,7 @@ impl Policy for Waiting {
     }
 
     fn notified(&self) {
-        if self.store.statements.has_queue() && self.request.mode == Mode::Exclusive {
+        if self.request.mode == Mode::Exclusive {
             self.store.released.add(&self.request.name, Hint::Notified);
         }
     }

@@ -1,6 +1,6 @@
 //! Rows as released versions wrote them: they are read for ever, and a newer format is refused (`docs/operations/upgrading.md`).
 
-use leasehold_core::{ErrorKind, LeaseAdmin, LeaseBackend, Order, Token};
+use leasehold_core::{ErrorKind, LeaseBackend, Token};
 use leasehold_postgres::PostgresBackend;
 
 use crate::support::*;
@@ -29,27 +29,4 @@ async fn rows_are_read_as_ever_and_a_newer_format_is_refused() {
     let refused = PostgresBackend::connect(config(fixture.server.addr()), fixture.watchdog.context()).await;
     let refused = refused.expect_err("newer tables");
     assert_eq!(refused.kind(), ErrorKind::ConfigInvalid, "{refused}");
-}
-
-/// Only `prepare` adds the queue. Until then, waiting works without one.
-#[tokio::test(flavor = "multi_thread")]
-async fn tables_without_a_queue_get_one_or_work_without() {
-    let fixture = Fixture::new().await;
-    fixture.server.sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
-    for order in [Order::Unordered, Order::Fifo] {
-        if order == Order::Fifo {
-            fixture.backend.prepare().await.expect("added");
-        }
-        let backend = fixture.rival().await;
-        assert_eq!(backend.profile().order, order);
-        let held = grant(&backend, "n", TTL).await;
-        let mut waiter = backend.waiter(&request("n", TTL)).await.expect("listening");
-        let waiting = backend.inspect(&name("n")).await.expect("answered").waiting;
-        assert_eq!(waiting, (order == Order::Fifo).then_some(1));
-        let listed = backend.facets().waiters.expect("a facet").waiters(&name("n")).await.expect("answered");
-        assert_eq!(listed.map(|waiters| waiters.len() as u64), waiting);
-        let seen = refusal(&backend, "n", TTL).await;
-        tokio::join!(waiter.wait(&seen), release(&backend, &held));
-        assert!(waiter.lag().is_some(), "{order:?}: not notified");
-    }
 }

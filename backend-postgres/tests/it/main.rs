@@ -24,4 +24,5 @@ mod schema_changes;
 mod secrets;
 mod shared_database;
 mod standby_away;
+mod upgrade;
 mod waiters;

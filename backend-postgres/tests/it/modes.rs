@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_core::{
-    AcquireRequest, Attempt, Contention, Declared, HolderInfo, LeaseBackend, LeaseClient, Mode as Hold,
-    Permits, RenewAnswer, Renewal, Semaphore,
+    AcquireRequest, Attempt, Contention, HolderInfo, LeaseBackend, LeaseClient, Mode as Hold, Permits,
+    RenewAnswer, Renewal, Semaphore,
 };
 use leasehold_postgres::{Mode, Pooler, PostgresBackend};
 use leasehold_testkit::postgres::PostgresOptions;
@@ -90,7 +90,7 @@ async fn a_crowd_gets_exactly_the_permits_that_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_readers_keep_each_other_and_look_like_a_writer_to_earlier_releases() {
+async fn concurrent_readers_keep_each_other_under_one_owner() {
     let fixture = Fixture::patient(Mode::Rows).await;
     let backend = &fixture.backend;
     let requests: Vec<_> = (0..16).map(|_| reader()).collect();
@@ -106,7 +106,7 @@ async fn concurrent_readers_keep_each_other_and_look_like_a_writer_to_earlier_re
     assert_eq!(HolderInfo::from_json(&fixture.field("n", "info")), leasehold_core::ReaderList::group_info());
     let owner = fixture.field("n", "encode(owner, 'hex')");
     assert!(owner.len() == 32 && grants.iter().all(|grant| grant.owner.to_hex() != owner));
-    // Their forced release, and a grant after it.
+    // A forced release, and a grant after it.
     let replace = "UPDATE leasehold.leases SET owner = decode(md5(''), 'hex'), info = '', token = token + 1";
     assert!(refused_after(&fixture, replace, &reader()).await.holder.is_some_and(|holder| !holder.is_shared));
     assert!(matches!(renew(backend, &staying[0]).await, RenewAnswer::Lost(_)));
@@ -148,20 +148,6 @@ async fn a_reader_and_a_permit_take_one_statement_each_way() {
         release(backend, &held).await;
         assert_eq!(backend.counters().statements - before, 3, "{:?}", request.mode);
     }
-}
-
-#[tokio::test]
-async fn tables_without_a_queue_leave_modes_to_the_client() {
-    let fixture = Fixture::patient(Mode::Rows).await;
-    granted(&fixture.backend, &reader()).await;
-    fixture.server.sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
-    let plain = fixture.rival().await;
-    assert_eq!((plain.profile().shared, plain.facets().grants_permits), (Declared::No, false));
-    let holder = refusal(&plain, "n", TTL).await.holder.expect("the reader");
-    let force =
-        leasehold_core::ForceRelease::new(name("n"), holder.token, "ops", "stuck", Duration::ZERO, now());
-    plain.facets().admin.expect("an admin facet").force_release(&force).await.expect("answered");
-    grant(&plain, "n", TTL).await;
 }
 
 #[tokio::test]

@@ -78,26 +78,19 @@ async fn a_watcher_without_a_listener_polls_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_conversion_notifies_and_keeps_the_queue_if_there_is_one() {
-    for has_queue in [true, false] {
-        let fixture = Fixture::patient(Mode::Rows).await;
-        if !has_queue {
-            fixture
-                .server
-                .sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
-        }
-        let backend = fixture.rival().await;
-        let writer = grant(&backend, "n", TTL).await;
-        let mut watcher = backend.watch(&[name("n")]).await.expect("watching");
-        watcher.inspect().await.expect("answered");
-        let mut waiter = backend.waiter(&request("n", TTL)).await.expect("queued");
-        let seen = refusal(&backend, "n", TTL).await;
-        backend.convert(&writer.claim(), &request("n", TTL)).await.expect("answered").expect("converted");
-        signalled(&mut *watcher).await;
-        timeout(SOON, waiter.wait(&seen)).await.expect("notified");
-        let seen = backend.inspect_many(&[name("n")]).await.expect("answered");
-        assert_eq!(seen[0].waiting, has_queue.then_some(1));
-    }
+async fn a_conversion_notifies_and_keeps_the_queue() {
+    let fixture = Fixture::patient(Mode::Rows).await;
+    let backend = fixture.rival().await;
+    let writer = grant(&backend, "n", TTL).await;
+    let mut watcher = backend.watch(&[name("n")]).await.expect("watching");
+    watcher.inspect().await.expect("answered");
+    let mut waiter = backend.waiter(&request("n", TTL)).await.expect("queued");
+    let seen = refusal(&backend, "n", TTL).await;
+    backend.convert(&writer.claim(), &request("n", TTL)).await.expect("answered").expect("converted");
+    signalled(&mut *watcher).await;
+    timeout(SOON, waiter.wait(&seen)).await.expect("notified");
+    let seen = backend.inspect_many(&[name("n")]).await.expect("answered");
+    assert_eq!(seen[0].waiting, Some(1));
 }
 
 #[tokio::test]

@@ -1,8 +1,6 @@
 //! Schema changes beside running leases, backups and logical replication.
 
-use leasehold_core::{
-    AuditLog, BackendError, ErrorKind, Examine, LeaseAdmin, LeaseBackend, Order, RenewAnswer,
-};
+use leasehold_core::{AuditLog, BackendError, ErrorKind, LeaseAdmin, RenewAnswer};
 use leasehold_postgres::{Mode, Namespace, PostgresBackend, PostgresConfig, rights_sql, schema_sql};
 
 use crate::support::*;
@@ -26,10 +24,6 @@ fn printed() -> String {
     schema_sql(&Namespace::default())
 }
 
-async fn lacks_queue(backend: &PostgresBackend) -> bool {
-    backend.examine().await.expect("examined").iter().any(|finding| finding.diagnosis.id == "LH306")
-}
-
 /// A backup reads the tables, and an `xact` transaction writes them. Renewals would queue behind DDL that waits.
 #[tokio::test]
 async fn complete_tables_are_not_locked() {
@@ -50,41 +44,36 @@ async fn complete_tables_are_not_locked() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_behind_a_backup_fails_and_lets_renewals_pass() {
     let fixture = Fixture::patient(Mode::Rows).await;
-    fixture.server.sql(DROP_QUEUE);
+    let held = grant(&fixture.backend, "n", TTL).await;
+    // The holder's own table keeps its column.
+    fixture.server.sql("ALTER TABLE leasehold.locks DROP queue");
     let mut user = fixture.user().await;
     run(&mut user, "BEGIN; LOCK leasehold.leases IN ACCESS SHARE MODE").await;
-    let backend = connect(&fixture, |_| {}).await.expect("connected");
-    let held = grant(&backend, "n", TTL).await;
     let renewal = async {
         until_blocked(&fixture.server, std::time::Duration::ZERO).await;
-        renew(&backend, &held).await
+        renew(&fixture.backend, &held).await
     };
-    let (prepared, renewed) = tokio::join!(backend.prepare(), renewal);
-    let error = prepared.expect_err("the queue was not added");
-    assert!(error.is_retryable() && error.message().contains("queue"), "{error}");
+    let (connected, renewed) = tokio::join!(connect(&fixture, |_| {}), renewal);
+    let error = connected.expect_err("the queue was not added");
+    assert!(error.is_retryable() && error.message().contains("leasehold init"), "{error}");
     assert!(matches!(renewed, RenewAnswer::Renewed { .. }), "{renewed:?}");
     let error = fixture.server.try_sql(&printed()).expect_err("the printed SQL gives up too");
-    assert!(error.to_string().contains("queue was not added"), "{error}");
-    assert!(lacks_queue(&backend).await);
+    assert!(error.to_string().contains("perhaps a backup"), "{error}");
+    assert_eq!(fixture.server.sql(QUEUES), "1");
 
     run(&mut user, "COMMIT").await;
-    backend.prepare().await.expect("added");
+    connect(&fixture, |_| {}).await.expect("upgraded");
     assert_eq!(fixture.server.sql(QUEUES), "2");
-    assert!(!lacks_queue(&backend).await);
 }
 
 #[tokio::test]
-async fn a_role_that_cannot_add_the_queue_is_told_so() {
+async fn a_role_that_owns_nothing_prepares_without_the_audit_table() {
     let fixture = Fixture::patient(Mode::Rows).await;
     fixture.server.sql(&format!("CREATE ROLE app LOGIN; {}", rights_sql(&Namespace::default(), "app")));
     fixture.server.sql("DROP TABLE leasehold.history");
     let backend = connect(&fixture, |config| config.user = "app".to_owned()).await.expect("connected");
     backend.prepare().await.expect("leases lack nothing");
-    fixture.server.sql(DROP_QUEUE);
-    let error = backend.prepare().await.expect_err("not the owner");
-    assert!(error.kind() == ErrorKind::PermissionDenied && error.message().contains("queue"), "{error}");
-    fixture.server.sql(&printed());
-    assert_eq!(fixture.server.sql(QUEUES), "2");
+    assert_eq!(fixture.server.sql(HAS_HISTORY), "f");
 }
 
 /// A subscriber stops at the first row of a table or column that it lacks.
@@ -93,16 +82,15 @@ async fn published_tables_change_only_after_the_subscribers() {
     let fixture = Fixture::patient(Mode::Rows).await;
     let is_refused = |error: BackendError| {
         assert!(error.kind() == ErrorKind::ConfigInvalid && error.message().contains(READY), "{error}");
+        assert!(error.message().contains("leasehold init"), "{error}");
     };
     fixture.server.sql("CREATE PUBLICATION everything FOR ALL TABLES");
     fixture.server.sql(&printed());
     fixture.server.sql(DROP_QUEUE);
-    let backend = connect(&fixture, |_| {}).await.expect("connected");
-    assert_eq!(backend.profile().order, Order::Unordered);
-    is_refused(backend.prepare().await.expect_err("a new column"));
+    is_refused(connect(&fixture, |_| {}).await.expect_err("a new column"));
     fixture.server.try_sql(&printed()).expect_err("a new column");
     fixture.server.sql("DROP TABLE leasehold.history");
-    is_refused(backend.create().await.expect_err("a new table"));
+    is_refused(fixture.backend.create().await.expect_err("a new table"));
     let other = Namespace::new("other").expect("legal");
     is_refused(connect(&fixture, |config| config.namespace = other.clone()).await.expect_err("new tables"));
     assert_eq!([fixture.server.sql(QUEUES), fixture.server.sql(HAS_HISTORY)], ["0", "f"]);

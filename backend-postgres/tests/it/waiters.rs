@@ -127,7 +127,7 @@ async fn a_waiter_sends_its_note_once_and_keeps_its_place_if_that_fails() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn waiters_of_earlier_releases_are_unnamed_and_find_the_entries_as_ever() {
+async fn stored_entries_and_notes_are_read_and_an_entry_without_a_note_is_unnamed() {
     let fixture = Fixture::patient(Mode::Rows).await;
     let (backend, mut tasks, gate) = (&fixture.backend, JoinSet::new(), "leasehold:permit-gate/s");
     grant(backend, "n", LONG).await;
@@ -138,7 +138,7 @@ async fn waiters_of_earlier_releases_are_unnamed_and_find_the_entries_as_ever() 
     ] {
         let wanted = labelled(text, "new", mode);
         spawn(&mut tasks, backend, &wanted).await;
-        // An earlier release keeps an entry at the head, and so rewrites the queue.
+        // Another client keeps an entry at the head, and so rewrites the queue.
         let refresh_old = || {
             fixture.server.sql(&format!(
                 "UPDATE leasehold.leases SET queue = ((extract(epoch FROM now()) + 9) * 1000)::bigint || '{mark}0123abcd'

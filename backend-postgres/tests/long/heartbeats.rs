@@ -144,18 +144,11 @@ async fn heartbeats_keep_the_modes_of_entries() {
         });
     }
     let notes = "ARRAY(SELECT left(substr(e, 14), -8) FROM unnest(queue) AS e)";
-    // The first time, the modes stay. Then they are dropped, as by 0.1.3, and come back.
-    for _ in 0..2 {
-        for (text, expected) in [("n", "{r,r,r,r,r,r}"), (queue, "{p2,p2,p2,p2,p2,p2}")] {
-            until_refreshed(&fixture, text).await;
-            assert_eq!(fixture.field(text, notes), expected);
-        }
-        assert!(number(&fixture, "SELECT count(*) FROM pg_locks WHERE objsubid = 1") >= 10, "no heartbeats");
-        fixture.server.sql(
-            "UPDATE leasehold.leases SET queue = ARRAY(SELECT left(e, 13) || right(e, 8) FROM unnest(queue) AS e)
-              WHERE queue IS NOT NULL",
-        );
+    for (text, expected) in [("n", "{r,r,r,r,r,r}"), (queue, "{p2,p2,p2,p2,p2,p2}")] {
+        until_refreshed(&fixture, text).await;
+        assert_eq!(fixture.field(text, notes), expected);
     }
+    assert!(number(&fixture, "SELECT count(*) FROM pg_locks WHERE objsubid = 1") >= 10, "no heartbeats");
 }
 
 #[tokio::test(flavor = "multi_thread")]

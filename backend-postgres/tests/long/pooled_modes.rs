@@ -1,11 +1,11 @@
-//! Clients behind PgBouncer beside direct ones, and clients that connected before the tables had a queue.
+//! Clients behind PgBouncer beside direct ones.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{LeaseAdmin as _, LeaseBackend as _, LeaseClient, Lock};
+use leasehold_core::{LeaseBackend as _, LeaseClient, Lock};
 use leasehold_postgres::{Mode, Pooler, PostgresBackend};
 use leasehold_testkit::postgres::PgBouncer;
 use tokio::task::JoinSet;
@@ -121,29 +121,4 @@ async fn only_four_polling_writers_have_an_entry() {
     )
     .await;
     tokio::time::timeout(SOON / 2, async { join().await.leave().await }).await.expect("it takes no lock");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_running_client_adopts_a_queue_that_is_added() {
-    let mixed = Mixed::new().await;
-    let Fixture { backend, server, .. } = &mixed.fixture;
-    server.sql("ALTER TABLE leasehold.leases DROP queue; ALTER TABLE leasehold.locks DROP queue");
-    let clients = join_all([false, true].map(|is_pooled| mixed.client(is_pooled))).await;
-    backend.prepare().await.expect("the queue is added");
-    let held = grant(backend, "n", TTL).await;
-    for client in &clients {
-        let (early, profile) = (&**client.backend(), client.profile().clone());
-        assert!(!early.facets().grants_permits);
-        until("an attempt finds the queue", TTL, async || {
-            refusal(early, "n", TTL).await;
-            early.facets().grants_permits.then_some(())
-        })
-        .await;
-        assert_eq!((early.profile().shared, early.profile().order), (profile.shared, profile.order));
-    }
-    let _waiter = backend.waiter(&request("n", TTL)).await.expect("queued");
-    release(backend, &held).await;
-    for client in &clients {
-        refusal(&**client.backend(), "n", TTL).await;
-    }
 }

@@ -406,7 +406,7 @@ mod postgres {
         doctor(&bench, &format!("{url}&schema=refuse"), &[]).assert("no tables", "LH013", 2);
         assert_eq!(doctor(&bench, &url, &[]).ids, [""; 0]);
         server.sql("ALTER TABLE leasehold.leases DROP queue");
-        doctor(&bench, &url, &[]).assert("no queue", "LH306", 0);
+        doctor(&bench, &format!("{url}&schema=refuse"), &[]).assert("old tables", "LH013", 2);
         assert_eq!(finish(bench.program().args(["--store", &url, "init"])).code, 0);
         assert_eq!(doctor(&bench, &url, &[]).ids, [""; 0]);
         let clock = WallClock::build().expect("a C compiler");
