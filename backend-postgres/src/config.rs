@@ -1,8 +1,10 @@
 //! What a connection needs to know: where, as whom, in which way, and how careful to be.
 
+pub(crate) mod environment;
 mod url;
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -42,7 +44,7 @@ pub struct PostgresConfig {
     /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
     pub op_timeout: Duration,
     /// Whether the connection is encrypted, and what is checked. Default: [`SslMode::VerifyFull`], and
-    /// [`SslMode::Prefer`] on this machine.
+    /// on this machine [`SslMode::Prefer`], or a stricter `PGSSLMODE`.
     pub ssl_mode: Option<SslMode>,
     /// Trusted CAs and the client certificate. CAs from a file replace the system's, and are checked in every
     /// mode that encrypts.
@@ -54,6 +56,10 @@ pub struct PostgresConfig {
     pub application_name: Option<String>,
     /// Command-line options for the server's session, as in libpq. leasehold's own settings win.
     pub options: Option<String>,
+    /// The parameters that were given, which libpq's environment variables then do not supply.
+    stated: Vec<String>,
+    /// The default of `ssl_mode` on this machine.
+    local_ssl_mode: SslMode,
 }
 
 /// Where a server listens.
@@ -114,7 +120,8 @@ pub enum SchemaMode {
     Refuse,
 }
 
-/// The level of TLS protection, as in PostgreSQL's `sslmode`.
+/// The level of TLS protection, as in PostgreSQL's `sslmode`. The authority is the given one, or else that of
+/// `PGSSLROOTCERT` or `~/.postgresql/root.crt`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum SslMode {
@@ -125,8 +132,7 @@ pub enum SslMode {
     /// Encrypted. With an authority it is [`SslMode::VerifyCa`]; without one no certificate is checked, so that **anyone
     /// on the network path can read and change everything**.
     Require,
-    /// Encrypted; the certificate must be signed by the given authority or, on Unix, by one in `~/.postgresql/root.crt`, for
-    /// any host. Without such a file it is [`SslMode::VerifyFull`].
+    /// Encrypted; the certificate must be signed by the authority, for any host. Without one it is [`SslMode::VerifyFull`].
     VerifyCa,
     /// Encrypted; the certificate must be signed by a trusted CA, for this host.
     VerifyFull,
@@ -229,6 +235,8 @@ impl PostgresConfig {
             system_roots: false,
             application_name: None,
             options: None,
+            stated: vec!["dbname".to_owned(), "port".to_owned()],
+            local_ssl_mode: SslMode::Prefer,
         }
     }
 
@@ -290,7 +298,7 @@ impl PostgresConfig {
     pub(crate) fn ssl_mode_of(&self, host: &Host) -> SslMode {
         let checked = || match (&self.tls.ca, host.is_local()) {
             // Whoever names an authority wants it to be asked.
-            (None, true) if !self.system_roots => SslMode::Prefer,
+            (None, true) if !self.system_roots => self.local_ssl_mode,
             _ => SslMode::VerifyFull,
         };
         match host {
@@ -328,13 +336,18 @@ impl Host {
         }
     }
 
+    /// Its address, unless it is a name or a socket.
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        let Host::Tcp { host, .. } = self else { return None };
+        host.trim_start_matches('[').trim_end_matches(']').parse().ok()
+    }
+
     /// Whether nothing between leaves this machine.
     fn is_local(&self) -> bool {
         match self {
             Host::Unix { .. } => true,
             Host::Tcp { host, .. } => {
-                let bare = host.trim_start_matches('[').trim_end_matches(']');
-                bare == "localhost" || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+                host == "localhost" || self.address().is_some_and(|ip| ip.is_loopback())
             }
         }
     }

@@ -53,7 +53,9 @@ async fn open(url: UrlParts, context: BackendContext) -> Result<Arc<dyn LeaseBac
     for (host, port) in &url.hosts {
         hosts.push(Host::named(&decode(host, "host")?, port.unwrap_or(PostgresConfig::PORT)));
     }
-    let config = PostgresConfig::from_params(hosts, Some(url.decoded_path()?), url.login, url.params)?;
+    // libpq applies PGPORT to a single host, but not to a list.
+    let has_port = !matches!(url.hosts[..], [] | [(_, None)]);
+    let config = PostgresConfig::from_url(has_port, hosts, Some(url.decoded_path()?), url.login, url.params)?;
     Ok(Arc::new(PostgresBackend::connect(config, context).await?))
 }
 

@@ -230,6 +230,8 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
 
 const REFUSED: &str = "the server refuses the connection: see its log for the reason";
 pub(crate) const NO_AUTHORITY: &str = "no certificate authority is trusted: give one in PEM with tls_ca";
+pub(crate) const OTHER_AUTHORITY: &str = "the server's certificate is not signed by an authority in PGSSLROOTCERT or, if that is \
+    unset, in ~/.postgresql/root.crt: give its authority with sslrootcert=FILE, or write sslrootcert=system";
 
 /// What stood in the way of a connection. Nothing was asked on it yet.
 pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) -> BackendError {
@@ -242,8 +244,8 @@ pub(crate) fn connecting(op: &'static str, encrypted: bool, error: sqlx::Error) 
             let message = if text.contains("does not support TLS") {
                 "the server offers no TLS: set ssl = on in its configuration, or use sslmode=disable on a \
                  trusted network"
-            } else if text == NO_AUTHORITY {
-                NO_AUTHORITY
+            } else if text == NO_AUTHORITY || text == OTHER_AUTHORITY {
+                text.as_str()
             } else if text.contains("UnsupportedCertVersion") {
                 "the certificate of tls_cert or tls_ca is X.509 version 1, and version 3 is needed: sign it again with an extension, such as `openssl x509 -req -extfile` with basicConstraints=CA:FALSE"
             } else {

@@ -46,6 +46,9 @@ impl PostgresConfig {
         for (key, value) in url.query_pairs() {
             match (&*key, value.strip_prefix("file: ")) {
                 ("sslmode", _) => params.push((key.to_string(), value.to_string())),
+                ("hostaddr", _) if matches!(host, Host::Tcp { .. }) => {
+                    params.push((key.to_string(), value.to_string()))
+                }
                 ("sslrootcert" | "sslcert" | "sslkey", Some(file)) => {
                     params.push((key.to_string(), file.to_owned()))
                 }

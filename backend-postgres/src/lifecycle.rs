@@ -27,6 +27,7 @@ impl Store {
         context: BackendContext,
     ) -> Result<Arc<Self>, BackendError> {
         config.validate()?;
+        config.apply_environment()?;
         if config.mode == Mode::Advisory && ADVISORY_SESSIONS.is_inherited(()) {
             let message = "the parent process had mode=advisory sessions open at the fork, and this process keeps their sockets, and so their locks, alive. Connect only after the fork, shut the parent's clients down before the fork, or use mode=rows";
             return Err(ERRORS.refused("connect", ErrorKind::ConfigInvalid, message));
@@ -121,7 +122,7 @@ fn refuse_unix_sockets(config: &PostgresConfig) -> Result<(), ConfigError> {
     }
     if has_tunnel(config) {
         return Err(PARAMS.contradiction(
-            "tls_ca, sslrootcert, PGSSLROOTCERT and tls_server_name are not supported for PostgreSQL on Windows: add the authority to the system's certificate store, and use sslmode=verify-full with the host name of the certificate",
+            "tls_ca, sslrootcert, PGSSLROOTCERT, root.crt and tls_server_name are not supported for PostgreSQL on Windows: add the authority to the system's certificate store, and use sslrootcert=system with the host name of the certificate",
         ));
     }
     Ok(())

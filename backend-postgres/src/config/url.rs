@@ -6,6 +6,7 @@ use std::time::Duration;
 use leasehold_backend_common::dialect::{self, Conflict, Dialect, Meaning::*, Spelling, Table, Unit};
 use leasehold_backend_common::{ConfigError, Param, Secret, boolean, did_you_mean, timeout};
 
+use super::environment::variable;
 use super::{Host, Mode, Namespace, PARAMS, Pooler, PostgresConfig, SchemaMode, SslMode};
 
 const DIALECT: Dialect =
@@ -98,11 +99,25 @@ impl PostgresConfig {
         login: Option<(String, Option<String>)>,
         params: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, ConfigError> {
+        Self::from_url(!hosts.is_empty(), hosts, database, login, params)
+    }
+
+    /// As [`PostgresConfig::from_params`]. Unless the URL `has_port`, that of `hosts` is only the default.
+    pub(crate) fn from_url<K: AsRef<str>, V: AsRef<str>>(
+        has_port: bool,
+        hosts: Vec<Host>,
+        database: Option<String>,
+        login: Option<(String, Option<String>)>,
+        params: impl IntoIterator<Item = (K, V)>,
+    ) -> Result<Self, ConfigError> {
         let (user, password) = login.unwrap_or_default();
         let unknown = Host::Tcp { host: String::new(), port: 0 };
         let mut config = PostgresConfig::new(unknown, database.unwrap_or_default(), user);
         config.hosts = hosts;
         config.password = password.map(Secret::new);
+        let params: Vec<(K, V)> = params.into_iter().collect();
+        config.stated = params.iter().map(|(name, _)| name.as_ref().to_owned()).collect();
+        config.stated.extend(has_port.then(|| "port".to_owned()));
         let mut deferred = Deferred::default();
         for param in &DIALECT.translate(None, params)?.params {
             deferred.set(&mut config, param)?;
@@ -110,6 +125,8 @@ impl PostgresConfig {
         deferred.finish(&mut config)?;
         if config.database.is_empty() {
             config.database.clone_from(&config.user);
+        } else {
+            config.stated.push("dbname".to_owned());
         }
         config.validate()?;
         Ok(config)
@@ -289,7 +306,6 @@ impl Deferred {
 
     /// As in libpq, parameters replace the hosts and ports of the URL, and without any host the local socket is meant.
     fn place(&self, config: &mut PostgresConfig) -> Result<(), ConfigError> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let (mut names, mut ports) = (self.hosts.clone(), self.ports.clone());
         if self.addresses.is_some() {
             // The address is connected to, and the certificate has to name the host.
@@ -304,6 +320,7 @@ impl Deferred {
             let dir = SOCKET_DIRS.into_iter().find(|dir| Path::new(dir).is_dir()).unwrap_or(SOCKET_DIRS[0]);
             names = variable("PGHOST").or_else(|| Some(dir.to_owned()));
             ports = ports.or_else(|| variable("PGPORT"));
+            config.stated.extend(ports.is_some().then(|| "port".to_owned()));
         }
         let port_of = |(Host::Tcp { port, .. } | Host::Unix { port, .. }): &Host| *port;
         let mut numbers: Vec<u16> = config.hosts.iter().map(port_of).collect();

@@ -85,6 +85,10 @@ fn options(
         Host::Tcp { host, port } => options.host(host).port(*port),
         Host::Unix { dir, port } => options.socket(dir).port(*port),
     };
+    if let Some(address) = host.address() {
+        // Otherwise sqlx would connect to PGHOSTADDR.
+        options = options.hostaddr(address);
+    }
     if let Some(password) = &config.password {
         options = options.password(password.current().expose());
     }

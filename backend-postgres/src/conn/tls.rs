@@ -5,7 +5,6 @@
 //! connection, from this process only. sqlx also has no TLS without choosing a crypto provider, so the package
 //! `leasehold-postgres-no-provider` does all its TLS here.
 
-use std::ffi::OsStr;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -16,18 +15,21 @@ use sqlx::postgres::{PgConnectOptions, PgSslMode};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig};
 
 use crate::config::PARAMS;
+use crate::config::environment::path_variable;
 use crate::conn::connector::InUse;
-use crate::error::NO_AUTHORITY;
-use crate::sys::{HAS_UNIX_SOCKETS, RelayListener};
+use crate::error::{NO_AUTHORITY, OTHER_AUTHORITY};
+use crate::sys::RelayListener;
 use crate::{Host, PostgresConfig, SslMode};
 
 /// The protocol's SSLRequest: its length, and the code 80877103.
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+/// The error code of a login that `pg_hba.conf` does not allow.
+const NO_HBA_ENTRY: &str = "28000";
 
 pub(crate) fn sqlx_has_tls() -> bool {
     !env!("CARGO_PKG_NAME").ends_with("-no-provider")
@@ -46,9 +48,8 @@ pub(crate) struct Tunnel<'a> {
 impl<'a> Tunnel<'a> {
     /// None where sqlx's own TLS does what was asked for.
     pub(crate) fn of(config: &'a PostgresConfig, host: &'a Host) -> Option<Self> {
-        let mode = config.ssl_mode_of(host);
+        let (mode, ca) = (config.ssl_mode_of(host), config.ca_file(host));
         let Host::Tcp { host, port } = host else { return None };
-        let ca = ca_file(config, mode);
         // Anyone can get a certificate from the system's authorities, so only its name identifies the server.
         let mode = if mode == SslMode::VerifyCa && ca.is_none() { SslMode::VerifyFull } else { mode };
         let has_name = mode == SslMode::VerifyFull && config.tls.server_name.is_some();
@@ -72,7 +73,16 @@ impl<'a> Tunnel<'a> {
         stream.write_all(&SSL_REQUEST).await?;
         let options = options.ssl_mode(PgSslMode::Disable);
         match stream.read_u8().await? {
-            b'S' => relay(connector.connect(name, stream).await?, options, in_use, connect).await,
+            b'S' => match connector.connect(name, stream).await {
+                Ok(stream) => relay(stream, options, in_use, connect).await,
+                Err(error) if self.ca.is_none() || self.config.tls.ca.is_some() => Err(error.into()),
+                // As in libpq: the environment's authority may be meant for another server, and this mode allows plain text.
+                Err(error) if self.mode == SslMode::Prefer => connect(options).await.map_err(|plain| {
+                    let code = plain.as_database_error().and_then(|it| it.code());
+                    if code.as_deref() == Some(NO_HBA_ENTRY) { of_implicit_authority(error) } else { plain }
+                }),
+                Err(error) => Err(of_implicit_authority(error)),
+            },
             b'N' if self.mode == SslMode::Prefer => relay(stream, options, in_use, connect).await,
             b'N' => Err(sqlx::Error::Tls("server does not support TLS".into())),
             other => Err(sqlx::Error::Protocol(format!("unexpected response from SSLRequest: {other:#04x}"))),
@@ -90,8 +100,8 @@ impl<'a> Tunnel<'a> {
         let verifier = verifier.ok_or_else(|| sqlx::Error::Tls(NO_AUTHORITY.into()))?;
         let builder = verifier.into_builder().map_err(unusable)?;
         let tls = &self.config.tls;
-        let cert = tls.cert.clone().or_else(|| variable("PGSSLCERT"));
-        match (cert, tls.key.clone().or_else(|| variable("PGSSLKEY"))) {
+        let cert = tls.cert.clone().or_else(|| path_variable("PGSSLCERT"));
+        match (cert, tls.key.clone().or_else(|| path_variable("PGSSLKEY"))) {
             (Some(cert), Some(key)) => {
                 let key = PrivateKeyDer::from_pem_slice(&pem(&key)?).map_err(unusable)?;
                 builder.with_client_auth_cert(certificates(&cert)?, key).map_err(unusable)
@@ -102,27 +112,18 @@ impl<'a> Tunnel<'a> {
     }
 }
 
-/// The file of the only authorities that are trusted; none for the system's.
-fn ca_file(config: &PostgresConfig, mode: SslMode) -> Option<PathBuf> {
-    if config.tls.ca.is_some() || config.system_roots || mode == SslMode::Prefer {
-        return config.tls.ca.clone();
-    }
-    match variable("PGSSLROOTCERT") {
-        Some(path) => (path != OsStr::new("system")).then_some(path),
-        // libpq's default. Windows has no relay, and so cannot use any file.
-        None if mode == SslMode::VerifyCa && HAS_UNIX_SOCKETS => {
-            Some(std::env::home_dir()?.join(".postgresql/root.crt")).filter(|path| path.exists())
-        }
-        None => None,
+/// A failed handshake. The URL does not show which authority was trusted, so the error does.
+fn of_implicit_authority(error: io::Error) -> sqlx::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::BadSignature,
+        )) => sqlx::Error::Tls(OTHER_AUTHORITY.into()),
+        _ => error.into(),
     }
 }
 
 fn unusable(error: impl std::error::Error + Send + Sync + 'static) -> sqlx::Error {
     sqlx::Error::Tls(Box::new(error))
-}
-
-fn variable(name: &str) -> Option<PathBuf> {
-    std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }
 
 /// The content of a file. As with sqlx, a variable may hold the PEM text itself.

@@ -1,4 +1,4 @@
-//! What differs between operating systems: Unix sockets, which the TLS relay also needs.
+//! What differs between operating systems: Unix sockets, which the TLS relay also needs, and libpq's directory.
 
 #[cfg(unix)]
 mod unix;
@@ -6,8 +6,8 @@ mod unix;
 mod windows;
 
 #[cfg(unix)]
-pub(crate) use unix::RelayListener;
+pub(crate) use unix::{RelayListener, libpq_directory};
 #[cfg(windows)]
-pub(crate) use windows::RelayListener;
+pub(crate) use windows::{RelayListener, libpq_directory};
 
 pub(crate) const HAS_UNIX_SOCKETS: bool = cfg!(unix);

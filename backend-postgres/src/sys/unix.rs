@@ -1,12 +1,12 @@
 //! The relay's socket: abstract on Linux, and in a private temporary directory on macOS.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};
 
 #[cfg(target_os = "linux")]
-type Directory = std::path::PathBuf;
+type Directory = PathBuf;
 #[cfg(target_os = "macos")]
 type Directory = tempfile::TempDir;
 
@@ -47,4 +47,9 @@ impl RelayListener {
             }
         }
     }
+}
+
+/// Where libpq looks for the user's certificates.
+pub(crate) fn libpq_directory() -> Option<PathBuf> {
+    Some(std::env::home_dir()?.join(".postgresql"))
 }

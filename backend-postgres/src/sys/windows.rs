@@ -1,7 +1,7 @@
 //! Windows has no TLS relay: on a TCP port, other local users could log in with this client's certificate.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tokio::net::TcpStream;
 
@@ -20,4 +20,9 @@ impl RelayListener {
     pub(crate) async fn accept(&self) -> io::Result<TcpStream> {
         match *self {}
     }
+}
+
+/// Where libpq looks for the user's certificates.
+pub(crate) fn libpq_directory() -> Option<PathBuf> {
+    Some(PathBuf::from(std::env::var_os("APPDATA")?).join("postgresql"))
 }

@@ -21,6 +21,10 @@ fn connect_options_keep_their_login_and_tls_settings() {
     assert_eq!((&*config.user, &*config.database), ("a/b@c", "app"));
     assert_eq!(config.password.expect("a password").expose(), "p+ &%41/ä");
     assert_eq!((config.ssl_mode, config.tls.ca), (Some(SslMode::VerifyCa), Some("/etc/my ca.pem".into())));
+    let routed = options.clone().host("db.example").hostaddr([127, 0, 0, 2]);
+    let routed = PostgresConfig::from_options(&routed).expect("a configuration");
+    assert_eq!(routed.hosts, [Host::named("127.0.0.2", 5433)]);
+    assert_eq!(routed.tls.server_name.as_deref(), Some("db.example"));
     let inline =
         PostgresConfig::from_options(&options.ssl_client_key_from_pem("secret")).expect_err("inline");
     assert!(inline.to_string().contains("as a file") && !inline.to_string().contains("secret"), "{inline}");

@@ -144,8 +144,9 @@ fn verify_ca_trusts_the_system_unless_there_is_a_default_file() {
         ("sslrootcert", &std::env::var("SSL_CERT_FILE").expect("set"))
     ]));
     for mode in ["require", "verify-full"] {
-        assert!(connects(&[("sslmode", mode)]), "{mode} does not read the file");
+        assert!(!connects(&[("sslmode", mode)]), "{mode} reads the file too");
     }
+    assert!(connects(&[("sslrootcert", "system")]));
 }
 
 #[test]
@@ -157,6 +158,7 @@ fn verify_ca_checks_the_name_if_the_environment_selects_the_systems_authorities(
     }
     write_default_file("SSL_CERT_FILE");
     assert!(!connects(&[("sslmode", "verify-ca")]));
+    assert!(!connects(&[]) && !connects(&[("sslmode", "require")]));
 }
 
 #[test]

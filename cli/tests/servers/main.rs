@@ -13,6 +13,7 @@ mod fencing_page;
 mod finishing;
 mod incident_judge;
 mod incidents;
+mod libpq_environment;
 mod migration_connections;
 mod migration_mistakes;
 mod migration_page;
