@@ -92,6 +92,9 @@ impl Fence {
     /// Call it first in the transaction: the mark stays locked until the transaction ends, so no other client
     /// writes under this name meanwhile. Roll back if it fails.
     ///
+    /// So that a frozen holder cannot block its successor, the server ends the transaction once it has been idle for
+    /// 30 s. A session's own `idle_in_transaction_session_timeout` of up to an hour applies instead.
+    ///
     /// ```no_run
     /// # use leasehold_core::{LeaseName, Token};
     /// # use sqlx::{Connection, PgConnection};
@@ -197,6 +200,7 @@ impl Fence {
     /// the lease `name` to the column `column` (of type bigint). It fails, with the error that
     /// [`Fence::stale`] parses, if the token is smaller than one seen before. An `UPDATE` that does not set
     /// the column fails too. Deletes are not checked. A table may have one fence per column.
+    /// A writer's transaction gets the idle timeout of [`Fence::check`].
     ///
     /// Writers need no privileges on leasehold's tables: the trigger's function runs with the privileges of
     /// the role that ran these statements. Run them only for tables whose owner may have those privileges.

@@ -77,6 +77,7 @@ pub(crate) fn in_schema(sql: &str, namespace: &Namespace) -> String {
     let name = namespace.as_str();
     sql.replace("{foreign}", include_str!("sql/foreign.sql").trim_end())
         .replace("{refuse_published}", include_str!("sql/refuse_published.sql").trim_end())
+        .replace("{limit_idle}", include_str!("sql/limit_idle.sql").trim_end())
         .replace("{schema}", name)
         .replace("SCHEMA IF NOT EXISTS leasehold;", &format!("SCHEMA IF NOT EXISTS \"{name}\";"))
         .replace("ON SCHEMA leasehold ", &format!("ON SCHEMA \"{name}\" "))

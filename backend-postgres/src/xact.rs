@@ -7,6 +7,9 @@
 //! so no fence is needed in the same database. For other resources there is a token, which is larger than
 //! those of all transactions committed earlier.
 //!
+//! The name has no TTL. Set `idle_in_transaction_session_timeout`, as below, so that a frozen client does not keep it. That
+//! timeout also frees the name of a client that works elsewhere for so long, and nothing tells that client.
+//!
 //! ```no_run
 //! # use sqlx::{Connection, PgConnection};
 //! # #[tokio::main(flavor = "current_thread")]
@@ -16,6 +19,7 @@
 //! let xact = Xact::default();
 //! let mut db = PgConnection::connect("postgres://app@localhost/app").await?;
 //! let mut tx = db.begin().await?;
+//! sqlx::query("SET LOCAL idle_in_transaction_session_timeout = '5s'").execute(&mut *tx).await?;
 //! if let XactAttempt::Granted(token) = xact.try_acquire(&mut tx, &"reports/nightly".parse()?).await? {
 //!     sqlx::query("INSERT INTO report (fence) VALUES ($1)").bind(token.as_i64()).execute(&mut *tx).await?;
 //!     tx.commit().await?; // the name is free again

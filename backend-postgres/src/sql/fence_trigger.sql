@@ -24,6 +24,8 @@ BEGIN
     IF EXISTS (SELECT FROM leasehold.meta AS m WHERE m.key = 'schema' AND m.value > 1) THEN
         RAISE EXCEPTION 'the tables of leasehold are newer than this trigger: create it again' USING ERRCODE = 'LH003';
     END IF;
+    PERFORM
+    {limit_idle};
     INSERT INTO leasehold.fence AS f (name, highest) VALUES (TG_ARGV[0], presented)
         ON CONFLICT (name) DO UPDATE SET highest = excluded.highest
      WHERE excluded.highest >= f.highest;

@@ -239,3 +239,29 @@ async fn the_largest_name_key_and_value_fit_the_servers_limits() {
     fixture.server.sql("UPDATE leasehold.leases SET waited = true");
     release(&fixture.backend, &held).await;
 }
+
+/// A frozen writer would otherwise keep the mark locked against its successor.
+#[tokio::test]
+async fn a_transaction_that_locks_a_mark_has_an_idle_timeout() {
+    const SHOW: &str = "SELECT current_setting('idle_in_transaction_session_timeout')";
+    let fixture = Fixture::patient(leasehold_postgres::Mode::Rows).await;
+    let (fence, n, mut user) = (Fence::default(), name("n"), fixture.user().await);
+    run(&mut user, "CREATE TABLE report (token bigint)").await;
+    run(&mut user, &fence.trigger_sql("report", "token", &n)).await;
+    for (own, expected) in [("0", "30s"), ("1d", "30s"), ("10min", "10min"), ("20500ms", "20500ms")] {
+        run(&mut user, &format!("SET idle_in_transaction_session_timeout = '{own}'")).await;
+        for way in ["check", "stale", "put", "trigger"] {
+            let mut tx = user.begin().await.expect("begun");
+            match way {
+                "check" => fence.check(&mut tx, &n, token(8)).await.expect("accepted"),
+                "stale" => assert!(fence.check(&mut tx, &n, token(7)).await.is_err()),
+                "put" => fence.put(&mut tx, &n, "k", b"v", token(8)).await.expect("accepted"),
+                _ => run(&mut tx, "INSERT INTO report VALUES (8)").await,
+            }
+            let inside: String = sqlx::query_scalar(SHOW).fetch_one(&mut *tx).await.expect("shown");
+            tx.commit().await.expect("committed");
+            let after: String = sqlx::query_scalar(SHOW).fetch_one(&mut user).await.expect("shown");
+            assert_eq!((inside.as_str(), after.as_str()), (expected, own), "{way}");
+        }
+    }
+}

@@ -2,6 +2,7 @@
 
 #![cfg(feature = "postgres")]
 
+use std::net::TcpListener;
 use std::path::Path;
 
 use leasehold_testkit::postgres::{PostgresOptions, PostgresServer, program};
@@ -25,12 +26,7 @@ fn run(bench: &Bench, url: &str, env: Env<'_>) -> Ran {
 
 fn psql(bench: &Bench, url: &str, env: Env<'_>) -> Ran {
     let mut command = bench.program_around(&[&text(&program("psql")), "-XAtc", "SELECT 1", url]);
-    finish(
-        command
-            .envs(env.iter().copied())
-            .stdout(std::process::Stdio::piped())
-            .stderr(std::process::Stdio::piped()),
-    )
+    finish(command.envs(env.iter().copied()))
 }
 
 #[track_caller]
@@ -142,13 +138,17 @@ fn a_demand_that_cannot_be_met_is_refused_until_the_url_overrides_it() {
 fn a_variable_that_selects_another_database_is_refused() {
     let (bench, server) = (Bench::new(), PostgresServer::plain().expect("a server"));
     let (full, port) = (url(&server, ""), server.port().to_string());
+    // They never answer, so a client that followed a variable there would fail.
+    let silent =
+        [("127.0.0.1", 0), ("127.0.0.2", server.port())].map(|at| TcpListener::bind(at).expect("free"));
+    let silent_port = silent[0].local_addr().expect("bound").port().to_string();
     let no_database = format!("postgres://postgres@{}", server.addr());
     assert_refused(&bench, &no_database, &[("PGDATABASE", "template1")], "PGDATABASE");
     assert_both_connect(&bench, &no_database, &[("PGDATABASE", "postgres")]);
     assert_both_connect(
         &bench,
         &full,
-        &[("PGDATABASE", "template1"), ("PGPORT", "1"), ("PGHOST", "/nowhere")],
+        &[("PGDATABASE", "template1"), ("PGPORT", &silent_port), ("PGHOST", &bench.path("nowhere"))],
     );
 
     // The directory has a socket only for the server's own port.

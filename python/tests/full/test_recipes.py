@@ -1,5 +1,6 @@
 """The manual's Celery and Django recipes, each in an empty project and with concurrent callers."""
 
+import os
 import socket
 import subprocess
 import sys
@@ -30,6 +31,16 @@ def print(_, number):
     note(number)
 
 task_success.connect(lambda result, **_: result is lh.SKIPPED and note("skipped"), weak=False)
+"""
+
+# It stops itself while its transaction has the account's row locked.
+FROZEN_CREDIT = """
+import os, signal
+from django.db.models.signals import pre_save
+from shop.views import add_credit
+
+pre_save.connect(lambda **_: os.kill(os.getpid(), signal.SIGSTOP), weak=False)
+add_credit(1, 2**62)
 """
 
 
@@ -100,3 +111,12 @@ def test_django_loses_no_update(postgres_url, name, tmp_path):
             assert sorted(balances) == list(range(1, 101))
     stale = python("manage.py", "shell", "-c", "from shop.views import add_credit; add_credit(1, 7)")
     assert "Lost: a later holder" in stale.stderr
+
+    shell = [sys.executable, "manage.py", "shell", "-c"]
+    with subprocess.Popen([*shell, FROZEN_CREDIT], cwd=tmp_path) as frozen:
+        try:
+            assert os.WIFSTOPPED(os.waitpid(frozen.pid, os.WUNTRACED)[1])
+            successor = "from shop.views import add_credit; assert add_credit(1, 2**62 + 1) == 101"
+            subprocess.run([*shell, successor], cwd=tmp_path, timeout=3 * LIMIT, check=True)
+        finally:
+            frozen.kill()
