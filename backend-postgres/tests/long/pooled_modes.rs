@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold_core::{LeaseBackend as _, LeaseClient, Lock};
+use leasehold_core::{LeaseClient, Lock};
 use leasehold_postgres::{Mode, Pooler, PostgresBackend};
 use leasehold_testkit::postgres::PgBouncer;
 use tokio::task::JoinSet;
