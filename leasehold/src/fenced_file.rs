@@ -13,11 +13,12 @@
 //! * The file is reached by a symbolic link: content and mark are those of the file itself.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, ErrorKind, Read};
+use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use leasehold_core::{LeaseName, Stale, Token};
+use tempfile::NamedTempFile;
 
 use crate::sys;
 
@@ -83,6 +84,11 @@ pub enum FencedFileError {
         limit = FencedFile::WAIT_MAX
     )]
     Busy(PathBuf),
+    /// This user may not give the new file the old one's owner or group, which decide who can read it.
+    #[error(
+        "{0} has an owner or a group that this user cannot keep, so a reader would lose access: nothing was written. Write it as root or as an owner who is in its group, or let everybody read it"
+    )]
+    OtherOwner(PathBuf),
     /// The operating system refused something. The file has its old content, or the new one, whole.
     #[error("{path} could not be replaced: {source}")]
     Io {
@@ -107,7 +113,8 @@ impl FencedFile {
     /// Replaces the file by `content` if no larger token than `token` was seen.
     ///
     /// Blocks: for as long as `content` is read, the disk takes, and [`FencedFile::WAIT_MAX`] at most. The file keeps its
-    /// mode; its owner is who wrote it last.
+    /// mode, owner and group, and on Linux its ACL. If this user may not keep the owner or the group, the file is replaced
+    /// only if that changes nobody's right to read it.
     ///
     /// # Errors
     /// [`FencedFileError`].
@@ -117,27 +124,77 @@ impl FencedFile {
         token: Token,
         mut content: impl Read,
     ) -> Result<(), FencedFileError> {
-        let failed = |source| FencedFileError::Io { path: self.path.clone(), source };
+        let mut new = self.begin()?;
+        io::copy(&mut content, new.fresh.as_file_mut()).map_err(|e| self.failed(e))?;
+        new.commit(name, token)
+    }
+
+    /// Begins a replacement whose content the caller writes. The file changes only at [`Replacement::commit`].
+    ///
+    /// # Errors
+    /// [`FencedFileError::OtherOwner`] and [`FencedFileError::Io`].
+    pub fn begin(&self) -> Result<Replacement, FencedFileError> {
+        let failed = |e| self.failed(e);
         let path = match self.path.canonicalize() {
             Err(e) if e.kind() == ErrorKind::NotFound => self.path.clone(),
             path => path.map_err(failed)?,
         };
-        let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let mut fresh = sys::temporary_file(".leasehold-", folder).map_err(failed)?;
+        let fresh = sys::temporary_file(".leasehold-", folder_of(&path)).map_err(failed)?;
         match path.metadata() {
-            Ok(old) => fresh.as_file().set_permissions(old.permissions()).map_err(failed)?,
+            Ok(old) if sys::copy_access(&path, &old, fresh.as_file()).map_err(failed)? => {}
+            Ok(_) => return Err(FencedFileError::OtherOwner(self.path.clone())),
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             Err(e) => return Err(failed(e)),
         }
-        io::copy(&mut content, fresh.as_file_mut()).map_err(failed)?;
-        fresh.as_file().sync_all().map_err(failed)?;
+        Ok(Replacement { file: self.clone(), path, fresh })
+    }
 
+    fn failed(&self, source: io::Error) -> FencedFileError {
+        FencedFileError::Io { path: self.path.clone(), source }
+    }
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+/// The new content of a [`FencedFile`], in a temporary file beside it. Dropping it leaves the old content.
+///
+/// Writes are not buffered, and [`Write::flush`] brings them to the disk.
+#[derive(Debug)]
+#[must_use = "the file is replaced only by `commit`"]
+pub struct Replacement {
+    file: FencedFile,
+    /// Without symbolic links.
+    path: PathBuf,
+    fresh: NamedTempFile,
+}
+
+impl Replacement {
+    /// Replaces the file if no larger token than `token` was seen.
+    ///
+    /// # Errors
+    /// [`FencedFileError`].
+    pub fn commit(self, name: &LeaseName, token: Token) -> Result<(), FencedFileError> {
+        let Replacement { file, path, fresh } = self;
+        let failed = |e| file.failed(e);
+        fresh.as_file().sync_all().map_err(failed)?;
         let mut mark = path.clone().into_os_string();
         mark.push(".fence");
         let mark = Mark::locked(mark.into(), failed)?;
         mark.accept(&path, name, token, failed)?;
         let renamed = fresh.persist(&path).map_err(|e| failed(e.error))?;
-        sys::sync_rename(folder, &renamed).map_err(failed)
+        sys::sync_rename(folder_of(&path), &renamed).map_err(failed)
+    }
+}
+
+impl Write for Replacement {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.fresh.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.fresh.as_file().sync_all()
     }
 }
 

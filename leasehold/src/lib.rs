@@ -179,7 +179,7 @@ pub use demand::Demand;
 pub use epoch::raise_epoch;
 pub use error::{ConnectError, OpenError, RegistryError};
 pub use facts::{StoreFacts, diagnoses, stores};
-pub use fenced_file::{FencedFile, FencedFileError};
+pub use fenced_file::{FencedFile, FencedFileError, Replacement};
 pub use migrating::MigrationUrl;
 pub use registry::{Connecting, Registry, RegistryBuilder};
 pub use url::{StoreUrl, UrlError};

@@ -1,8 +1,8 @@
 //! Linux and macOS.
 
-use std::fs::{File, Permissions};
+use std::fs::{File, Metadata, Permissions};
 use std::io;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
@@ -14,6 +14,38 @@ pub(crate) fn path_from_url(decoded: String) -> PathBuf {
 /// A temporary file with the permissions of an ordinary new one: the umask applies.
 pub(crate) fn temporary_file(prefix: &str, directory: &Path) -> io::Result<NamedTempFile> {
     tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o666)).tempfile_in(directory)
+}
+
+/// Gives `new` the owner, group and permissions of the file at `path`. Returns false if the owner or the group cannot be
+/// kept, and that changes who may read the file.
+pub(crate) fn copy_access(path: &Path, old: &Metadata, new: &File) -> io::Result<bool> {
+    let own = new.metadata()?;
+    let has_group = own.gid() == old.gid() || fchown(new, None, Some(old.gid())).is_ok();
+    let has_owner = own.uid() == old.uid() || fchown(new, Some(old.uid()), None).is_ok();
+    #[cfg(target_os = "linux")]
+    copy_acl(path, new)?;
+    #[cfg(not(target_os = "linux"))]
+    let _ = path;
+    // Last, because a new owner clears the set-ID bits.
+    new.set_permissions(old.permissions())?;
+    let (group_reads, others_read) = (old.mode() & 0o040 != 0, old.mode() & 0o004 != 0);
+    let owner_reads = has_owner || old.uid() == 0 || (group_reads && others_read);
+    Ok(owner_reads && (has_group || group_reads == others_read))
+}
+
+#[cfg(target_os = "linux")]
+fn copy_acl(path: &Path, new: &File) -> io::Result<()> {
+    use rustix::fs::{XattrFlags, fsetxattr, getxattr};
+    use rustix::io::Errno;
+
+    const ACL: &str = "system.posix_acl_access";
+    // The kernel's limit for an attribute.
+    let mut acl = vec![0; 1 << 16];
+    match getxattr(path, ACL, &mut acl[..]) {
+        Ok(length) => Ok(fsetxattr(new, ACL, &acl[..length], XattrFlags::empty())?),
+        Err(Errno::NODATA | Errno::NOTSUP) => Ok(()),
+        Err(errno) => Err(errno.into()),
+    }
 }
 
 pub(crate) fn write_at_start(file: &File, bytes: &[u8]) -> io::Result<()> {

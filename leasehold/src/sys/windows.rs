@@ -1,6 +1,6 @@
 //! Windows.
 
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, Seek, Write};
 use std::path::{Path, PathBuf};
 
@@ -17,6 +17,11 @@ pub(crate) fn path_from_url(decoded: String) -> PathBuf {
 /// A temporary file, which inherits the permissions of its directory.
 pub(crate) fn temporary_file(prefix: &str, directory: &Path) -> io::Result<NamedTempFile> {
     tempfile::Builder::new().prefix(prefix).tempfile_in(directory)
+}
+
+/// Copies the read-only attribute. Who may read the file follows from its directory.
+pub(crate) fn copy_access(_path: &Path, old: &Metadata, new: &File) -> io::Result<bool> {
+    new.set_permissions(old.permissions()).map(|()| true)
 }
 
 pub(crate) fn write_at_start(mut file: &File, bytes: &[u8]) -> io::Result<()> {
