@@ -1,9 +1,12 @@
 //! `leasehold fence`: records a fencing token in the store or beside a file, and rejects a stale one.
 
+mod replace;
+
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use leasehold::{Fenced, FencedFile, FencedFileError, LeaseName, Token};
+use leasehold::{Fenced, LeaseName, Token};
 
 use crate::context::connect::Target;
 use crate::context::in_job::InJob;
@@ -19,13 +22,16 @@ pub(crate) struct FenceArgs {
     /// Fencing token [env: LEASEHOLD_TOKEN]
     #[arg(long, value_name = "T", value_parser = token)]
     token: Option<Token>,
-    /// Atomically replace FILE with stdin unless the token is stale. The high-water mark is kept in FILE.fence, not
-    /// in the store
+    /// Atomically replace FILE with the output of COMMAND, or with stdin, unless the token is stale or the job is being
+    /// stopped. The high-water mark is kept in FILE.fence, not in the store
     #[arg(long, value_name = "FILE")]
     replace: Option<PathBuf>,
     /// Print nothing; only set the exit code
     #[arg(short = 'q', long)]
     quiet: bool,
+    /// The command that prints the new content. FILE is replaced only if it exits with 0
+    #[arg(value_name = "COMMAND", last = true, requires = "replace")]
+    argv: Vec<OsString>,
 }
 
 pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failure> {
@@ -38,7 +44,8 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
     }
     if let Some(path) = &args.replace {
         // A file that has its mark under the name of the job's permit keeps it there.
-        return replace(path, if is_marked_by(path, lease) { lease } else { &args.name }, token, quiet);
+        let name = if is_marked_by(path, lease) { lease } else { &args.name };
+        return replace::run(path, name, token, &args.argv, quiet);
     }
     let in_job = InJob::new(target, quiet, move || crate::job::deadline::has_passed(token));
     in_job.ask(async |client| {
@@ -60,29 +67,9 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
     })
 }
 
-/// Whether the file's mark belongs to `lease`. [`FencedFile`] checks that again under its lock.
+/// Whether the file's mark belongs to `lease`. [`leasehold::FencedFile`] checks that again under its lock.
 fn is_marked_by(path: &Path, lease: &LeaseName) -> bool {
     let mut mark = path.canonicalize().unwrap_or_else(|_| path.to_owned()).into_os_string();
     mark.push(".fence");
     std::fs::read_to_string(mark).is_ok_and(|text| text.lines().nth(2) == Some(lease.as_str()))
-}
-
-/// Replaces a file by stdin, if its mark lets the token pass.
-fn replace(path: &Path, name: &LeaseName, token: Token, quiet: bool) -> Result<Ending, Failure> {
-    match FencedFile::new(path).replace(name, token, std::io::stdin().lock()) {
-        Ok(()) => Ok(Exit::Ok.into()),
-        Err(FencedFileError::Stale(e)) => {
-            let place = path.display().to_string();
-            crate::context::history::refused(name, &e, &place);
-            stale(quiet, format_args!("{place}: {e}"))
-        }
-        Err(e) => {
-            let exit = match &e {
-                FencedFileError::OtherName { .. } | FencedFileError::NewerFormat(_) => Exit::Config,
-                FencedFileError::Busy(_) => Exit::Unavailable,
-                _ => Exit::Internal,
-            };
-            Err(Failure::new(exit, e))
-        }
-    }
 }

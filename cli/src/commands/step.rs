@@ -2,24 +2,24 @@
 //!
 //! 1. The lease of the job is looked at in the store: it has to be held with this job's token.
 //! 2. A step that is in the log is not run; what it printed then is printed again, if that was kept.
-//! 3. Any other is run, and recorded when it succeeds. The log is that of [`StepLog`], and `leasehold run` deletes it when
-//!    the whole job has succeeded.
+//! 3. Any other is run, and recorded when it has succeeded and its background work has ended. The log is that of
+//!    [`StepLog`], and `leasehold run` deletes it when the job and each of its steps have succeeded.
 //!
 //! A record is a hash of the command, a line break and the saved output. A command may change from one attempt to the next, but
 //! not within one: so a skipped step is recorded again under the current token, and a second command with that key is refused.
 
 use std::ffi::OsString;
-use std::io::{ErrorKind, Read};
+use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::process::ExitStatusExt;
 use std::pin::pin;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use clap::Args;
 use leasehold::{LeaseClient, LeaseName, Settings, StepError, StepLog, Token};
 use sha2::{Digest, Sha256};
 
+use crate::context::child;
 use crate::context::connect::{self, Target};
 use crate::context::in_job::InJob;
 use crate::context::job_env::token_of_job;
@@ -27,6 +27,8 @@ use crate::context::outage;
 use crate::context::step_log::{JOB_VAR, failed};
 use crate::context::step_spool::Spool;
 use crate::context::values::{fenced_name, token};
+use crate::job::Reaper;
+use crate::job::deadline::{EnclosingRun, Flag};
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::{Reporter, write_line};
 use crate::output::show::held;
@@ -40,7 +42,7 @@ pub(crate) struct StepArgs {
     /// Save the command's output (up to 64 KiB) and replay it when the step is skipped
     #[arg(short = 'o', long)]
     keep_output: bool,
-    /// Do not report a skipped step
+    /// Do not report a skipped step, or a wait for background work
     #[arg(short = 'q', long)]
     quiet: bool,
     /// Fencing token of the job's lease [env: LEASEHOLD_TOKEN]
@@ -61,6 +63,9 @@ pub(crate) struct StepArgs {
 pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure> {
     let token = args.token.map_or_else(token_of_job, Ok)?;
     let name = &crate::context::job_env::lease(&args.name, token);
+    let spool = Spool::of_job(name, token);
+    // Noted first, so that it also counts as failed if this process is killed.
+    spool.iter().for_each(|spool| spool.set_unfinished(&args.key, true));
     let job = std::env::var(JOB_VAR).map_err(|_| {
         Failure::usage(format_args!(
             "{JOB_VAR} is not set: a step belongs to a job of `leasehold run --steps JOB`. Nothing was run"
@@ -69,7 +74,7 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
     let store = target.resolve()?;
     let runtime = connect::runtime()?;
     let watchdog = connect::watchdog()?;
-    let (spool, reporter) = (Spool::of_job(name, token), Reporter::new(args.quiet, false, false));
+    let reporter = Reporter::new(args.quiet, false, false);
     let in_job = InJob::new(target, args.quiet, move || crate::job::deadline::has_passed(token));
     let client = runtime.block_on(in_job.connect(&store, &watchdog))?;
     let opened = runtime.block_on(in_job.repeat(async || {
@@ -123,6 +128,9 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
         }),
         Err(failure) => Err(failure),
     };
+    if let Some(spool) = spool.as_ref().filter(|_| ending.as_ref().is_ok_and(|ending| ending.code() == 0)) {
+        spool.set_unfinished(&args.key, false);
+    }
     runtime.block_on(connect::finish(&client, &watchdog, connect::CLEAN_UP_LIMIT));
     runtime.shutdown_background();
     ending
@@ -163,17 +171,10 @@ async fn limited(
 
 /// Runs the command of the step. What it printed is handed on, and kept only where that was asked for.
 fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
-    let [program, words @ ..] = &*args.argv else { return Err(Failure::usage("a step needs a command")) };
-    let mut command = Command::new(program);
-    command.args(words);
-    if args.keep_output {
-        command.stdout(Stdio::piped());
-    }
-    let cannot = |e: std::io::Error| {
-        let exit = if e.kind() == ErrorKind::NotFound { Exit::NotFound } else { Exit::CannotExecute };
-        Failure::new(exit, format_args!("cannot execute {program:?}: {e}"))
-    };
-    let mut child = command.spawn().map_err(cannot)?;
+    let run = EnclosingRun::open();
+    let reaper = if run.has(Flag::StopsChildren) { None } else { Reaper::new() };
+    let mut child =
+        child::spawn(&args.argv, if args.keep_output { Stdio::piped() } else { Stdio::inherit() })?;
     let mut output = Vec::new();
     if let Some(stdout) = child.stdout.take() {
         // One byte more than fits is enough to know. Dropped then: who prints on is ended by a broken pipe.
@@ -184,17 +185,30 @@ fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
         })?;
         print(&output)?;
     }
-    let status = child
-        .wait()
-        .map_err(|e| Failure::new(Exit::Internal, format_args!("cannot wait for the step: {e}")))?;
+    let report = |who: &str| {
+        if !args.quiet {
+            write_line(&format!(
+                "leasehold: waiting for the background work of the step {:?}: {who}",
+                args.key
+            ));
+        }
+    };
+    let status = match reaper {
+        Some(reaper) => reaper.wait(&child, report),
+        None => child.wait(),
+    };
+    let status =
+        status.map_err(|e| Failure::new(Exit::Internal, format_args!("cannot wait for the step: {e}")))?;
     if output.len() > StepLog::RESULT_BYTES_MAX {
         return Err(failed(StepError::TooLarge { key: args.key.clone(), bytes: output.len() }));
     }
-    let ending = match status.signal() {
-        Some(signal) => Ending::CommandKilled(signal),
-        None => Ending::Command(status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)),
-    };
-    Ok((ending, output))
+    // A step that reads a pipe outlives its writer, and its command takes the early end of the input for success.
+    if status.success() && run.has(Flag::CutShort) {
+        let message =
+            format_args!("the job was stopped during the step {:?}, which is not recorded", args.key);
+        return Err(Failure::new(Exit::Lost, message));
+    }
+    Ok((child::ending(status), output))
 }
 
 /// Identifies a command within one attempt. Arguments can be secret, and larger than a record. The token is the salt.

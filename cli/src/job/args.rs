@@ -162,9 +162,13 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "auto|FILE", help_heading = "Monitoring")]
     pub(crate) history: Option<PathBuf>,
 
-    /// Keep the lease until the command's background processes have ended too, instead of stopping them
+    /// Keep the lease until all of the command's processes have ended, including daemons and after a failure
     #[arg(long, help_heading = "Stopping the command")]
     pub(crate) wait_for_children: bool,
+
+    /// Stop the command's background processes when it exits, instead of waiting for them
+    #[arg(long, conflicts_with = "wait_for_children", help_heading = "Stopping the command")]
+    pub(crate) stop_children: bool,
 
     /// Stop waiting, or stop the command, when leasehold's parent process exits
     #[arg(long, help_heading = "Stopping the command")]

@@ -8,7 +8,7 @@
 //!    in [`wrapper::stage`]) and of the guardian. It may have to show its [`wrapper::progress`].
 //!    On a terminal a third process stands in front, so that the shell can stop its job while the lease is renewed
 //!    ([`front`], [`wrapper::behind`]).
-//! 5. Command reaped, its leftovers ended, lease released, store closed: in this order, so that
+//! 5. Command reaped, its background work awaited, its leftovers ended, lease released, store closed: in this order, so that
 //!    nobody is granted the name while anything of the tree runs (`wrapper::release`).
 //!
 //! This file sets the process up and reports how it ends. [`wrapper`] takes steps 2 to 5 in order. Each of the three
@@ -44,6 +44,7 @@ use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::{Reporter, Weight};
 use args::RunArgs;
 use observe::Observers;
+pub(crate) use process::background::Reaper;
 pub(crate) use process::caller::Caller;
 pub(crate) use process::signals::Signals;
 use wrapper::behind::Behind;

@@ -29,7 +29,7 @@ const BYTES_MAX: usize = 512;
 /// Longest text in a message.
 const TEXT_MAX: usize = 400;
 /// Most descriptors of a message.
-const DESCRIPTORS_MAX: usize = 3;
+const DESCRIPTORS_MAX: usize = 4;
 
 /// How long processes that a command left behind may go on reading a pipe to its end. A line-by-line reader of a full
 /// pipe (64 KiB) needs a second or two; a log shipper that never ends holds the lease for no longer than this.
@@ -50,8 +50,8 @@ pub(crate) struct Times {
 /// From the wrapper.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Instruction {
-    /// Start the command; `signal` is the first one at the end. Carries stdin and the memfd, and what the command is to
-    /// get as its descriptor `progress`, if that is not zero.
+    /// Start the command; `signal` is the first one at the end. Carries stdin, the memfd, the deadline file, and
+    /// what the command is to get as its descriptor `progress`, if that is not zero.
     Start { times: Times, signal: i32, caller: Caller, group: Option<Pid>, progress: i32 },
     /// The lease was renewed.
     Times(Times),
@@ -61,11 +61,15 @@ pub(crate) enum Instruction {
     Terminate { kill_at: BootTime },
     /// SIGKILL now.
     Kill,
+    /// The command was told to stop, so what it has left is no work to wait for.
+    Tidy,
 }
 
 /// What happens to processes that the command left behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LeftoverAction {
+    /// They are work, and are waited for.
+    Wait,
     /// They have time to read their input to its end.
     Read,
     /// They got the first signal.
@@ -85,9 +89,11 @@ pub(crate) enum Report {
     Failed { errno: i32 },
     /// The time that was told is over: the first signal, or SIGKILL, went out.
     TimeOver,
+    /// The command's end, which is reported next, begins a wait for its background processes.
+    Waiting,
     /// The command exited with this code.
     Exited { code: i32 },
-    /// The command was killed by this signal.
+    /// The command was killed by this signal. During a wait: the signal cuts its background work short.
     Killed { signal: i32 },
     /// Nobody of its tree is left but `left` that may not be killed, or are hidden.
     Done { left: i32 },
@@ -146,6 +152,7 @@ impl Instruction {
             Instruction::Forward(signal) => encode(3, &[word(signal)]),
             Instruction::Terminate { kill_at } => encode(4, &[kill_at.as_nanos()]),
             Instruction::Kill => encode(5, &[]),
+            Instruction::Tidy => encode(6, &[]),
         }
     }
 
@@ -165,6 +172,7 @@ impl Instruction {
             3 => Instruction::Forward(small(number(0))),
             4 => Instruction::Terminate { kill_at: time(0) },
             5 => Instruction::Kill,
+            6 => Instruction::Tidy,
             _ => return None,
         })
     }
@@ -186,6 +194,7 @@ impl Report {
                     LeftoverAction::Read => 0,
                     LeftoverAction::Stop => 1,
                     LeftoverAction::Kill => 2,
+                    LeftoverAction::Wait => 3,
                 };
                 let mut bytes = encode(9, &[step, word(*count)]);
                 bytes.extend_from_slice(&who.as_bytes()[..who.len().min(TEXT_MAX)]);
@@ -193,6 +202,7 @@ impl Report {
             }
             Report::Stopped { signal } => encode(10, &[word(*signal)]),
             Report::Signalled { signal } => encode(11, &[word(*signal)]),
+            Report::Waiting => encode(12, &[]),
         }
     }
 
@@ -212,13 +222,15 @@ impl Report {
                 step: match number(0) {
                     0 => LeftoverAction::Read,
                     1 => LeftoverAction::Stop,
-                    _ => LeftoverAction::Kill,
+                    2 => LeftoverAction::Kill,
+                    _ => LeftoverAction::Wait,
                 },
                 count: small(number(1)),
                 who: String::from_utf8_lossy(bytes.get(17..).unwrap_or_default()).into_owned(),
             },
             10 => Report::Stopped { signal: first },
             11 => Report::Signalled { signal: first },
+            12 => Report::Waiting,
             _ => return None,
         })
     }
@@ -374,6 +386,8 @@ mod tests {
             Report::Heard { kill_at: BootTime::from_nanos(u64::MAX - 1) },
             Report::Stopped { signal: 20 },
             Report::Signalled { signal: 15 },
+            Report::Waiting,
+            Report::Left { step: LeftoverAction::Wait, count: 1, who: String::new() },
             Report::Left { step: LeftoverAction::Read, count: 1, who: String::new() },
             Report::Left { step: LeftoverAction::Stop, count: 2, who: "täe (7)".to_owned() },
             Report::Left { step: LeftoverAction::Kill, count: i32::MAX, who: "x".repeat(TEXT_MAX) },

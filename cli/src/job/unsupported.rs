@@ -44,7 +44,44 @@ pub(crate) mod behind {
     }
 }
 
+/// Orphans cannot be adopted, so a step ends with its command.
+pub(crate) enum Reaper {}
+
+impl Reaper {
+    pub(crate) fn new() -> Option<Self> {
+        None
+    }
+
+    pub(crate) fn wait(
+        self,
+        _: &std::process::Child,
+        _: impl FnOnce(&str),
+    ) -> std::io::Result<std::process::ExitStatus> {
+        match self {}
+    }
+}
+
 pub(crate) mod deadline {
+    #[derive(Clone, Copy)]
+    pub(crate) enum Flag {
+        StopsChildren,
+        Stopping,
+        CutShort,
+    }
+
+    /// No process has a run around it.
+    pub(crate) struct EnclosingRun;
+
+    impl EnclosingRun {
+        pub(crate) fn open() -> Self {
+            EnclosingRun
+        }
+
+        pub(crate) fn has(&self, _: Flag) -> bool {
+            false
+        }
+    }
+
     /// No run publishes a deadline, so the store alone decides.
     pub(crate) fn has_passed(_: leasehold::Token) -> bool {
         false

@@ -203,8 +203,8 @@ impl JobReporter<'_> {
         );
     }
 
-    /// The command has ended, and processes of it are left. `is_unexpected`: it exited by itself, so nothing else shows
-    /// that work was cut off, and -q does not hide the message.
+    /// The command has ended, and processes of it are left. `is_unexpected`: no flag has asked for this step, and the
+    /// run is about to succeed. Nothing else then shows that a daemon was stopped, so -q does not hide that.
     pub(crate) fn left_behind(
         self,
         step: LeftoverAction,
@@ -217,12 +217,15 @@ impl JobReporter<'_> {
         let many = processes(count);
         let warning = if is_unexpected { Weight::Error } else { Weight::Warning };
         let advice = match step {
-            LeftoverAction::Stop if is_unexpected => {
-                ". To let background work finish, end the script with `wait`, or use --wait-for-children"
-            }
+            LeftoverAction::Wait if is_unexpected => ". To stop such processes instead, use --stop-children",
+            LeftoverAction::Stop if is_unexpected => ". To wait for daemons too, use --wait-for-children",
             _ => "",
         };
         let (weight, word, what) = match step {
+            LeftoverAction::Wait => {
+                let weight = if is_unexpected { Weight::Warning } else { Weight::Progress };
+                (weight, "wait", "must end before the lease is released; waiting for".to_owned())
+            }
             LeftoverAction::Read => {
                 (Weight::Detail, "read", "read a pipe, and may read to its end".to_owned())
             }

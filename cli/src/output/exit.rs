@@ -50,8 +50,8 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Failed,
         code: 1,
         name: "failed",
-        meaning: "A conformance case failed, or `doctor` reported a warning. From `run`, 1 is the command's own code.",
-        advice: "Read the failed cases or the warnings: the store violates a guarantee, or is too slow.",
+        meaning: "A conformance case failed, or `doctor` reported a warning. From `fence --replace`, empty input would have emptied the file. From `run`, 1 is the command's own code, or the command exited with 0 although one of its steps had failed.",
+        advice: "Read the message. A failed case or a warning means that the store violates a guarantee, or is too slow.",
     },
     Row {
         exit: Exit::Unfit,
@@ -92,14 +92,14 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Lost,
         code: 76,
         name: "lost",
-        meaning: "The lease was lost or reached a limit while the command ran. The command was stopped (unless --on-lost warn), and its own exit code is discarded. The code is also used if the guardian hung and the command was stopped. From `check`, `fence`, `step`, `release`, `revoke` and `force-release`, the token is stale.",
+        meaning: "The lease was lost or reached a limit while the command ran. The command was stopped (unless --on-lost warn), and its own exit code is discarded. The code is also used if the guardian hung and the command was stopped. From `check`, `fence`, `step`, `release`, `revoke` and `force-release`, the token is stale. `fence --replace` and `step` also use it if their job is being stopped.",
         advice: "Read the cause in the message. The work may be incomplete.",
     },
     Row {
         exit: Exit::Permission,
         code: 77,
         name: "permission",
-        meaning: "The store rejected the credentials, or they lack a permission.",
+        meaning: "The store rejected the credentials, or they lack a permission. From `fence --replace`, this user cannot keep the file's owner or group, and a reader would lose access.",
         advice: "Check the user, password and permissions.",
     },
     Row {

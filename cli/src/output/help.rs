@@ -24,7 +24,7 @@ const EXAMPLES: &[&str] = &[
     "elect scheduler -- ./scheduler",
     "acquire deploy --for 45m --wait 10m --owner build-812",
     "release deploy --token 1796075596524000",
-    "fence reports --replace report.csv",
+    "fence reports --replace report.csv -- ./export.sh",
     "step import download -- ./download.sh",
     "list jobs/ --json",
     "inspect nightly",

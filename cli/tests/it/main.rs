@@ -23,6 +23,7 @@ mod permits;
 mod probes;
 mod progress;
 mod reach;
+mod replace;
 mod revoke;
 mod signals;
 mod start;

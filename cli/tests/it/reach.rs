@@ -159,7 +159,7 @@ fn whoever_may_not_be_killed_keeps_the_lease_until_its_ttl() {
         std::fs::set_permissions(&open, PermissionsExt::from_mode(0o777)).expect("own");
         let hiding = if hide { "mount -t proc -o hidepid=2 proc /proc && " } else { "" };
         let script = format!(
-            r#"{hiding}exec setpriv --reuid=65534 --regid=65534 --clear-groups "$L" run --json --ttl 4s j -- \
+            r#"{hiding}exec setpriv --reuid=65534 --regid=65534 --clear-groups "$L" run --json --stop-children --ttl 4s j -- \
                 sh -c '"$O" other >/dev/null 2>&1 & until [ -s other ]; do sleep 0.01; done; exit 0'"#
         );
         let mut command = Command::new("unshare");

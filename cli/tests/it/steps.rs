@@ -46,6 +46,49 @@ fn a_duplicate_key_fails_every_attempt_and_a_changed_command_does_not() {
 }
 
 #[test]
+fn a_failed_step_fails_a_script_that_ignores_it() {
+    for failing in ["j b -- false", "j b -- sh -c 'kill -KILL $PPID'", "j b -- ./missing", "typo b -- true"] {
+        let bench = Bench::new();
+        let run = |middle: &str| {
+            let script = format!("$0 step j a -- echo a; $0 step {middle}; $0 step j c -- echo c");
+            bench.ran(&["run", "--steps", "s", "--once-for", "k", "j", "sh", "-c", &script, LEASEHOLD])
+        };
+        let ran = run(failing);
+        assert!(ran.code == 1 && ran.stderr.contains("step \"b\" did not succeed"), "{ran:?}");
+        // A retry within the run makes up for a failure.
+        let ran = run("j b -- false || $0 step j b -- echo b");
+        assert_eq!((ran.code, ran.stdout.as_str()), (0, "b\n"), "{ran:?}");
+        assert_eq!(run("j d -- echo d").stdout, "", "the key is recorded");
+    }
+}
+
+#[test]
+fn a_step_is_done_when_its_background_work_is() {
+    let bench = Bench::new();
+    let job = "$0 step j upload -- sh -c '(echo >>began; until [ -e go ]; do sleep 0.02; done; echo >done) &
+        setsid sleep 600 &' 2>said; test -e done";
+    let holder = bench.start(&["--steps", "today", "j", "--", "sh", "-c", job, LEASEHOLD]);
+    let said = bench.written("said");
+    assert!(said.contains("waiting for the background work of the step \"upload\": sh ("), "{said}");
+    assert!(holder.signal(Signal::TERM));
+    assert_eq!(finish_started(holder).code, 143);
+    std::fs::write(bench.path("go"), "").expect("own directory");
+    let ran = run(&bench, job);
+    assert!(ran.code == 0 && bench.scratch.read("began") == "\n\n", "{ran:?}");
+}
+
+#[test]
+fn a_step_whose_input_was_cut_short_is_not_recorded() {
+    let bench = Bench::new();
+    let job = "{ [ -e up ] || sleep 600; echo rows; } | $0 step j load -- sh -c 'echo >up; cat'";
+    let holder = bench.start(&["--steps", "today", "j", "--", "sh", "-c", job, LEASEHOLD]);
+    bench.written("up");
+    assert!(holder.signal(Signal::TERM));
+    assert_eq!(finish_started(holder).code, 143);
+    assert_eq!(run(&bench, job).stdout, "rows\n");
+}
+
+#[test]
 fn arguments_are_not_stored() {
     let bench = Bench::new();
     let job = "$0 step j login -- true --password=made-up-secret

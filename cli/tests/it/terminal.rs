@@ -627,7 +627,9 @@ fn a_script_gets_the_terminal_back_from_a_command_that_was_killed() {
 fn a_stop_does_not_cost_a_reader_its_last_lines() {
     let terminal = Terminal::new();
     let reader = "until [ -e go ]; do sleep 0.05; done; cat >out";
-    terminal.type_in(&format!("$L run j -- bash -c 'exec > >({reader}); echo $$ >pid; echo last'\n"));
+    terminal.type_in(&format!(
+        "$L run --stop-children j -- bash -c 'exec > >({reader}); echo $$ >pid; echo last'\n"
+    ));
     let pid = terminal.pid("pid");
     eventually(SOON, "the command ends", || stat_of(pid).is_none().then_some(()));
     terminal.type_in("\u{1a}");
@@ -667,7 +669,7 @@ fn a_wait_for_children_can_be_suspended_and_interrupted() {
     let terminal = Terminal::new();
     let job = "(while [ -e /proc/$$ ]; do sleep 0.02; done; exec sh -c 'echo $$ >pid; exec sleep 600') &";
     std::fs::write(terminal.bench.path("job"), job).expect("own directory");
-    terminal.type_in("$L run --wait-for-children j sh job\n");
+    terminal.type_in("$L run j sh job\n");
     let child = terminal.pid("pid");
     let [front, wrapper, guardian] = terminal.above(child);
     dealt_with(guardian.pid);

@@ -8,9 +8,9 @@
 //! 3. It forwards signals to the command, takes later times as the lease is renewed, and reaps.
 //! 4. At `term_at` it sends the first signal to the whole tree, at `kill_at` SIGKILL, by its own
 //!    timer: it needs nobody for that, neither store nor wrapper.
-//! 5. When the command has ended it tells the status. Of what is left of the tree, processes that read
-//!    a pipe get time to read to its end; the others get the first signal at once, and SIGKILL after a
-//!    moment. It ends when it has no child left. With `--wait-for-children`, steps 3 and 4 continue until then instead.
+//! 5. When the command has ended it tells the status. Steps 3 and 4 continue while [`Awaited`] processes run.
+//! 6. Of what is left of the tree, processes that read a pipe get time to read to its end; the others get the first
+//!    signal at once, and SIGKILL after a moment. It ends when it has no child left.
 //!
 //! What can go wrong, and where it is handled:
 //! * The wrapper dies: the socket closes, and the tree is killed at once.
@@ -26,6 +26,7 @@
 //! wrapper that died.
 
 mod spawn;
+mod wait;
 
 use std::collections::HashSet;
 use std::os::unix::net::UnixStream;
@@ -55,8 +56,11 @@ use super::protocol::{
 };
 use super::words;
 use super::wrapper::behind::Behind;
+use super::wrapper::deadline::{DeadlineFile, Flag};
 use crate::output::report::Reporter;
 use spawn::{Files, Group};
+pub(crate) use wait::Awaited;
+use wait::Wait;
 
 /// The hidden word that makes the program a guardian.
 pub(crate) const WORD: &str = "__guardian";
@@ -64,8 +68,6 @@ pub(crate) const WORD: &str = "__guardian";
 pub(crate) const ON_TERMINAL: &str = "terminal";
 /// The word after it under `--json`.
 pub(crate) const IN_JSON: &str = "json";
-/// The word after it under `--wait-for-children`.
-pub(crate) const WITH_CHILDREN: &str = "children";
 /// The longest [`SETTLE`], while a leftover process has not had a processor.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 /// Between two looks at them.
@@ -82,7 +84,7 @@ pub(crate) fn main() -> ExitCode {
     let socket = rustix::stdio::stdin();
     let has = |wanted: &str| std::env::args_os().skip(2).any(|word| word == wanted);
     let served = Guardian::new(socket, has(ON_TERMINAL)).and_then(|mut guardian| {
-        guardian.waits_for_children = has(WITH_CHILDREN);
+        guardian.awaited = Awaited::ALL.into_iter().find(|awaited| has(awaited.word())).unwrap_or_default();
         let left = guardian.serve()?;
         guardian.tell(&Report::Done { left });
         // After the kill: stderr may block.
@@ -106,6 +108,8 @@ pub(crate) fn main() -> ExitCode {
 enum Phase {
     /// The command runs, until the times that the wrapper tells.
     Running,
+    /// The command has ended, and its background work runs under the same times. It is looked at again at this time.
+    Waiting(BootTime),
     /// The command has ended. Processes that read a pipe have time until `read_until`; the others get the first signal
     /// at `stop_at`.
     Leaving { stop_at: BootTime, read_until: BootTime },
@@ -119,7 +123,7 @@ impl Phase {
     /// When the whole tree is to be stopped.
     fn stop_due(self, times: Times) -> BootTime {
         match self {
-            Phase::Running => times.term_at,
+            Phase::Running | Phase::Waiting(_) => times.term_at,
             Phase::Leaving { read_until, .. } => times.term_at.min(read_until),
             Phase::Stopping(_) | Phase::Killing => BootTime::MAX,
         }
@@ -128,7 +132,7 @@ impl Phase {
     /// When the whole tree is to be killed.
     fn kill_due(self, times: Times) -> BootTime {
         match self {
-            Phase::Running | Phase::Leaving { .. } => times.kill_at,
+            Phase::Running | Phase::Waiting(_) | Phase::Leaving { .. } => times.kill_at,
             Phase::Stopping(kill_at) => kill_at.min(times.kill_at),
             Phase::Killing => BootTime::ZERO,
         }
@@ -143,7 +147,11 @@ struct Guardian {
     caught: Signals,
     tree: Tree,
     on_terminal: bool,
-    waits_for_children: bool,
+    awaited: Awaited,
+    /// Once the command has ended, if its processes are awaited.
+    wait: Option<Wait>,
+    /// Once the command is started.
+    deadline: Option<DeadlineFile>,
     /// The signals that went to background processes after the command's end.
     forwarded: HashSet<i32>,
     times: Times,
@@ -192,7 +200,9 @@ impl Guardian {
             caught,
             tree,
             on_terminal,
-            waits_for_children: false,
+            awaited: Awaited::default(),
+            wait: None,
+            deadline: None,
             forwarded: HashSet::new(),
             times: NEVER,
             first: Signal::TERM,
@@ -273,17 +283,27 @@ impl Guardian {
             Instruction::Forward(signal) => self.forward(signal),
             Instruction::Terminate { kill_at } => self.stop(kill_at),
             Instruction::Kill => self.kill(),
+            Instruction::Tidy => {
+                self.wait = None;
+                self.leave();
+            }
         }
     }
 
     fn kill(&mut self) {
         if self.phase != Phase::Killing {
             self.phase = Phase::Killing;
+            self.cut_short(Signal::KILL);
             self.tree.hurry(!self.on_terminal);
             if self.started && self.job.is_none() {
                 self.tell_left(LeftoverAction::Kill, &self.glance());
             }
         }
+    }
+
+    /// Tells `fence` and `step` in the job, before a signal can end the input that they read.
+    fn raise(&self, flag: Flag) {
+        self.deadline.iter().for_each(|file| file.raise(flag));
     }
 
     /// The living, as far as they are found in a moment: a fork storm must not delay the kill.
@@ -295,9 +315,14 @@ impl Guardian {
     /// group, as from a terminal.
     fn forward(&mut self, number: i32) {
         let Some(signal) = Signal::from_named_raw(number) else { return };
+        if (self.job.is_some() || self.wait.is_some())
+            && self.tree.is_fatal(number, self.job.map(Pid::as_raw_pid))
+        {
+            self.raise(Flag::CutShort);
+        }
         // While it has not been reaped the number is its own.
         let Some(job) = self.job else {
-            if self.waits_for_children {
+            if self.wait.is_some() {
                 self.forwarded.insert(number);
                 self.tree.forward_to_orphans(signal);
             }
@@ -327,9 +352,12 @@ impl Guardian {
     fn start(&mut self, descriptors: Vec<OwnedFd>, caller: Caller, group: Group, progress: i32) {
         self.started = true;
         let mut descriptors = descriptors.into_iter();
-        let (Some(stdin), Some(argv)) = (descriptors.next(), descriptors.next()) else {
+        let (Some(stdin), Some(argv), Some(deadline)) =
+            (descriptors.next(), descriptors.next(), descriptors.next())
+        else {
             return self.tell(&Report::Broken { errno: Errno::INVAL.raw_os_error() });
         };
+        self.deadline = Some(deadline.into());
         self.given = self.tree.proc.pipes(rustix::process::getpid().as_raw_pid(), PipeEnd::Read);
         self.given.extend(rustix::fs::fstat(&stdin).ok().and_then(|stat| piped(&stat)));
         let argv = unpack(argv).map_err(|e| errno_of(&e));
@@ -357,8 +385,8 @@ impl Guardian {
             cut_off =
                 cut_off.or(status.terminating_signal().filter(|signal| self.forwarded.contains(signal)));
         });
-        self.see_end(ended);
-        if let Some(signal) = cut_off {
+        self.see_end(ended, children != Children::None);
+        if let Some(signal) = cut_off.filter(|_| self.wait.is_some()) {
             self.tell(&Report::Killed { signal });
         }
         if let Some(signal) = self.tree.take_stop() {
@@ -376,26 +404,31 @@ impl Guardian {
         }
     }
 
-    fn see_end(&mut self, ended: Option<WaitStatus>) {
-        if let Some(status) = ended {
-            self.job = None;
-            self.exited(status);
+    fn see_end(&mut self, ended: Option<WaitStatus>, has_children: bool) {
+        let Some(status) = ended else { return };
+        let Some(job) = self.job.take() else { return };
+        if status.signaled() {
+            self.raise(Flag::Stopping);
         }
-    }
-
-    fn exited(&mut self, status: WaitStatus) {
+        if has_children {
+            self.begin_wait(job, status);
+        }
         self.tell(&match status.terminating_signal() {
             Some(signal) => Report::Killed { signal },
             // Neither exited nor killed cannot be: stops are not asked for.
             None => Report::Exited { code: status.exit_status().unwrap_or(i32::from(u8::MAX)) },
         });
-        if self.waits_for_children {
-            return;
+        if self.wait.is_none() {
+            self.leave();
         }
+    }
+
+    /// Begins to end what the command left behind.
+    fn leave(&mut self) {
         let now = SystemClock.now();
         let soon = now + LEFTOVER_GRACE;
         match self.phase {
-            Phase::Running => {
+            Phase::Running | Phase::Waiting(_) => {
                 self.phase = Phase::Leaving { stop_at: now + SETTLE, read_until: now + READ_LIMIT };
             }
             Phase::Stopping(kill_at) => self.phase = Phase::Stopping(kill_at.min(soon)),
@@ -405,7 +438,8 @@ impl Guardian {
 
     /// Sees to what the command left behind, while somebody of it may only have to read to the end of a pipe.
     fn tidy(&mut self, stop_at: BootTime, read_until: BootTime, now: BootTime) {
-        if now < stop_at {
+        // A look can miss work, and a reader becomes work when the daemon that held its pipe has ended.
+        if now < stop_at || self.awaits_work(now) {
             return;
         }
         let kill_at = stop_at + LEFTOVER_GRACE;
@@ -423,6 +457,9 @@ impl Guardian {
         }
         if !left.readers.is_empty() && !std::mem::replace(&mut self.said_reading, true) {
             self.tell_left(LeftoverAction::Read, &left.readers);
+        }
+        if !left.others.is_empty() {
+            self.raise(Flag::CutShort);
         }
         let fresh = self.tree.tell_these(&left.others, self.first, &mut self.told);
         self.tell_left(LeftoverAction::Stop, &fresh);
@@ -453,6 +490,7 @@ impl Guardian {
         };
         let kill_at = kill_at.min(before);
         self.phase = Phase::Stopping(kill_at);
+        self.cut_short(self.first);
         self.tree.hurry(!self.on_terminal);
         let fresh = self.tree.tell(self.first, &mut self.told, kill_at.min(self.times.kill_at));
         if self.job.is_none() {
@@ -469,11 +507,13 @@ impl Guardian {
             self.stop(self.times.kill_at.min(now + self.grace()));
         } else if let Phase::Leaving { stop_at, read_until } = self.phase {
             self.tidy(stop_at, read_until, now);
+        } else if matches!(self.phase, Phase::Waiting(look_at) if now >= look_at) && !self.awaits_work(now) {
+            self.leave();
         }
         if now < self.phase.kill_due(self.times) {
             return None;
         }
-        if matches!(self.phase, Phase::Running | Phase::Leaving { .. }) {
+        if matches!(self.phase, Phase::Running | Phase::Waiting(_) | Phase::Leaving { .. }) {
             self.tell(&Report::TimeOver);
         }
         self.kill();
@@ -485,7 +525,7 @@ impl Guardian {
                 ended = Some(status);
             }
         });
-        self.see_end(ended);
+        self.see_end(ended, false);
         self.futile_hunts = if left.is_futile() { self.futile_hunts + 1 } else { 0 };
         if left.storm {
             self.backoff.skip();
@@ -496,7 +536,7 @@ impl Guardian {
 
     /// The longest time between the first signal and SIGKILL, where the phase has none of its own.
     fn grace(&self) -> Duration {
-        if self.job.is_none() && !self.waits_for_children { LEFTOVER_GRACE } else { Duration::MAX }
+        if matches!(self.phase, Phase::Leaving { .. }) { LEFTOVER_GRACE } else { Duration::MAX }
     }
 
     /// Sleeps until an instruction, the end of a child, or the next time.
@@ -505,6 +545,7 @@ impl Guardian {
             Phase::Running | Phase::Stopping(_) => {
                 self.phase.stop_due(self.times).min(self.phase.kill_due(self.times))
             }
+            Phase::Waiting(look_at) => look_at.min(self.times.term_at).min(self.times.kill_at),
             Phase::Leaving { .. } => SystemClock.now() + READ_LOOK,
             Phase::Killing => SystemClock.now() + self.backoff.next_pause(),
         };

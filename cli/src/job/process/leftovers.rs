@@ -45,7 +45,7 @@ impl Tree {
                 left.some_exit = true;
                 continue;
             }
-            let reads = below_a_reader || self.reads_from_others(pid, given);
+            let reads = below_a_reader || !self.inputs(pid, given).is_empty();
             let has_a_pipe = || self.proc.pipes(pid, PipeEnd::Read).iter().any(|pipe| !given.contains(pipe));
             left.some_start |= !reads && stat.busy && has_a_pipe();
             let list = if reads { &mut left.readers } else { &mut left.others };
@@ -56,20 +56,20 @@ impl Tree {
         left
     }
 
-    /// Whether a process has a pipe to read on any descriptor, or a socket as its standard input, that it does not write to
+    /// The pipes that a process reads on any descriptor, and a socket as its standard input, that it does not write to
     /// itself, nor anybody below it: an event loop's own pipe, or the output of a child, does not end before its reader does.
-    fn reads_from_others(&self, pid: i32, given: &[(u64, u64)]) -> bool {
+    pub(super) fn inputs(&self, pid: i32, given: &[(u64, u64)]) -> Vec<(u64, u64)> {
         let mut pipes = self.proc.pipes(pid, PipeEnd::Read);
         pipes.extend(self.proc.piped_input(pid));
         pipes.retain(|pipe| !given.contains(pipe));
         if pipes.is_empty() {
-            return false;
+            return pipes;
         }
         for id in self.descend(vec![pid], SystemClock.now() + HUNT_LIMIT) {
             let written = self.proc.pipes(id.pid, PipeEnd::Write);
             pipes.retain(|pipe| !written.contains(pipe));
         }
-        !pipes.is_empty()
+        pipes
     }
 
     /// Sends a signal that was meant for the command to the processes that have lost their parent. Their own children get
@@ -84,6 +84,16 @@ impl Tree {
         if super::signals::asks_to_end(signal.as_raw()) {
             self.continue_all();
         }
+    }
+
+    /// Whether `signal` would end `command`, or without one a process that has lost its parent.
+    pub(crate) fn is_fatal(&self, signal: i32, command: Option<i32>) -> bool {
+        let dies = |pid: i32| {
+            let survived = self.proc.signals(pid, &["SigBlk", "SigIgn", "SigCgt"]);
+            survived.is_some_and(|survived| survived >> (signal - 1) & 1 == 0)
+        };
+        super::signals::ends_by_default(signal)
+            && command.map_or_else(|| self.own_children().into_iter().any(dies), dies)
     }
 
     /// Counts and names these processes. They must still be alive.

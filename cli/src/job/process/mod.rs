@@ -1,5 +1,6 @@
 //! Processes and signals, as wrapper, guardian and front all need them.
 
+pub(super) mod background;
 pub(super) mod caller;
 mod inherit;
 pub(super) mod kin;

@@ -1,4 +1,4 @@
-//! `--wait-for-children`: the job counts as running until its last process has ended.
+//! The wait for background work: the job counts as running until the guardian has no process left.
 
 use super::outcome::JobEnd;
 

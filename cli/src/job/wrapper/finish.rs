@@ -2,6 +2,7 @@
 //!
 //! They are the client's pending writes, so they are retried through an outage. This file decides when the run stops waiting.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use leasehold::{BackendError, Lease, LeaseClient, LeaseState, StepError, StepLog, Watchdog, WriteKind};
@@ -12,7 +13,7 @@ use super::behind::FrontSays;
 use super::outcome::Outcome;
 use super::stop;
 use crate::context::outage;
-use crate::context::step_spool::Spool;
+use crate::context::step_spool::{Contents, Spool};
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Weight;
 
@@ -22,7 +23,7 @@ const STOP_GRACE: Duration = Duration::from_secs(6);
 
 impl Wrapper<'_> {
     /// Deletes the step log and records the period, if the command has finished. One that was told to stop has not,
-    /// whatever it exits with. Returns the lease's state instead if the store had taken it away.
+    /// whatever it exits with, and neither has one with a failed step. Returns the lease's state instead if the store had taken it away.
     pub(super) async fn record_finish(
         &self,
         client: &LeaseClient,
@@ -31,17 +32,26 @@ impl Wrapper<'_> {
         spool: Option<Spool>,
     ) -> Result<Option<LeaseState>, Failure> {
         let has_succeeded = outcome.ending() == Ending::Command(0);
+        let Contents { entries, unfinished } = spool.map(Spool::into_contents).unwrap_or_default();
         if has_succeeded && (self.period().is_some() || self.args.steps.is_some()) {
             // A job that checks its lease may have stopped cleanly because of a forced release.
             let is_confirmed = match lease.confirm().await {
                 Ok(is_confirmed) => is_confirmed,
                 Err(over) => return Ok(Some(over.state)),
             };
-            if !outcome.was_stopped {
+            if !outcome.was_stopped && unfinished.is_empty() {
                 return self.record_success(client, lease, is_confirmed).await.map(|()| None);
             }
         }
-        self.record_spooled(client, lease, spool).await;
+        self.record_spooled(client, lease, entries).await;
+        if has_succeeded && !outcome.was_stopped && !unfinished.is_empty() {
+            let keys = unfinished.iter().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(", ");
+            let steps = if unfinished.len() == 1 { "step" } else { "steps" };
+            let message = format_args!(
+                "the command exited with 0, but its {steps} {keys} did not succeed. The job is not done, and its next run resumes it"
+            );
+            return Err(Failure::new(Exit::Failed, message));
+        }
         let consequence = match (self.steps_job(), self.period()) {
             (Some(job), _) if has_succeeded => format!("the next run of the job {job:?} resumes it"),
             (None, Some(period)) if has_succeeded => {
@@ -104,8 +114,8 @@ impl Wrapper<'_> {
     }
 
     /// Records the steps that had finished when the job was stopped.
-    async fn record_spooled(&self, client: &LeaseClient, lease: &Lease, spool: Option<Spool>) {
-        for entry in spool.map(Spool::into_entries).unwrap_or_default() {
+    async fn record_spooled(&self, client: &LeaseClient, lease: &Lease, entries: BTreeMap<String, Vec<u8>>) {
+        for entry in entries {
             let recording = StepLog::record_entry(client, lease.name(), lease.token(), entry);
             if let Err(e) = self.recorded(client, recording).await {
                 let message = format!("a finished step could not be recorded, so it may run again: {e}");

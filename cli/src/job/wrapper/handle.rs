@@ -13,9 +13,9 @@ use rustix::process::{
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-use super::deadline::{self, DeadlineFile};
+use super::deadline::{self, DeadlineFile, Flag};
 use crate::job::args::{RunArgs, signal_name};
-use crate::job::guardian::{IN_JSON, ON_TERMINAL, WITH_CHILDREN, WORD};
+use crate::job::guardian::{Awaited, IN_JSON, ON_TERMINAL, WORD};
 use crate::job::process::kin::{Claim, Kin};
 use crate::job::process::leftovers::Listing;
 use crate::job::process::tree::{Children, Tree};
@@ -69,7 +69,7 @@ impl GuardianHandle {
         let mut command = Command::new("/proc/self/exe");
         command.arg0("leasehold").arg(WORD).stdin(Stdio::from(theirs));
         command.args(on_terminal.then_some(ON_TERMINAL)).args(args.json.then_some(IN_JSON));
-        command.args(args.wait_for_children.then_some(WITH_CHILDREN));
+        command.arg(Awaited::of(args).word());
         let deadline = DeadlineFile::new(token)?;
         command.env(deadline::VAR, deadline.path());
         let mut mark = Vec::new();
@@ -176,6 +176,7 @@ impl GuardianHandle {
 
     /// Kills the guardian, inherits its tree, and kills that.
     pub(crate) fn take_over(&mut self) -> TakenOver {
+        self.deadline.raise(Flag::CutShort);
         let before = getpriority_process(None);
         self.tree.hurry(false);
         self.reap();

@@ -21,17 +21,19 @@ use std::time::Duration;
 use leasehold::{BackendContext, BootTime, EndReason, Lease, LeaseState, RevokeRequested, Revokes};
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal};
+use rustix::process::Pid;
 
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
 use super::children::ChildWait;
+use super::deadline::Flag;
 use super::handle::{GuardianHandle, TakenOver};
 use super::outcome::{JobEnd, Outcome};
 use super::pairs::{Heard, Pairs, Side};
 use super::plan::StopPlan;
 use super::stage::{Meaning, Overdue, Watch};
 use crate::job::args::{OnLost, OnRevoke, RunArgs};
+use crate::job::guardian::Awaited;
 use crate::job::process::caller::Caller;
 use crate::job::process::signals;
 use crate::job::protocol::{
@@ -69,8 +71,10 @@ pub(crate) struct Supervisor<'a> {
     request: Option<RevokeRequested>,
     /// See [`Outcome::was_stopped`].
     was_stopped: bool,
+    awaited: Awaited,
+    /// The guardian has announced a wait for the command's processes.
     waits_for_children: bool,
-    /// Under `--wait-for-children`, once the command has ended.
+    /// During that wait.
     child_wait: Option<ChildWait>,
 }
 
@@ -109,7 +113,8 @@ impl<'a> Supervisor<'a> {
             is_given_back: false,
             request: None,
             was_stopped: false,
-            waits_for_children: args.wait_for_children,
+            awaited: Awaited::of(args),
+            waits_for_children: false,
             child_wait: None,
         }
     }
@@ -174,9 +179,12 @@ impl<'a> Supervisor<'a> {
     ) -> Result<(), std::io::Error> {
         let file = pack(argv)?;
         self.guardian.deadline.publish(self.lease.valid_until());
+        if self.awaited == Awaited::Nobody {
+            self.guardian.deadline.raise(Flag::StopsChildren);
+        }
         let times = self.plan.times(self.lease.valid_until().unwrap_or(BootTime::ZERO));
         let group = self.senses.front.map(FrontHandle::group);
-        let mut descriptors = vec![rustix::stdio::stdin(), file.as_fd()];
+        let mut descriptors = vec![rustix::stdio::stdin(), file.as_fd(), self.guardian.deadline.as_fd()];
         descriptors.extend(progress.map(|(pipe, _)| pipe));
         let progress = progress.map_or(0, |(_, number)| number);
         let signal = self.plan.signal.as_raw();
@@ -310,6 +318,11 @@ impl<'a> Supervisor<'a> {
                 self.watch.ended(JobEnd::Unguarded(Errno::from_raw_os_error(errno)), now);
             }
             Report::TimeOver => self.time_over(),
+            Report::Waiting => {
+                self.waits_for_children = true;
+                // A signal to the whole group may have ended the command before this process has taken it.
+                self.forward();
+            }
             Report::Exited { code } => {
                 self.command_ended(JobEnd::Exited(u8::try_from(code).unwrap_or(u8::MAX)));
             }
@@ -317,18 +330,14 @@ impl<'a> Supervisor<'a> {
                 // Whoever sent the signal, the command's last writes may still be under way.
                 self.lease.mark_cut_off();
                 match &mut self.child_wait {
-                    // A background process has died of a signal that was forwarded to it.
                     Some(wait) => wait.note_stop(signal),
-                    None => self.command_ended(JobEnd::Killed(signal)),
+                    None if self.watch.job().is_none() => self.command_ended(JobEnd::Killed(signal)),
+                    // Sent before the guardian heard that the wait is called off.
+                    None => {}
                 }
             }
             Report::Left { step, count, who } => {
                 self.watch.reading(step, now);
-                if let Some(wait) = &mut self.child_wait {
-                    let signal =
-                        if matches!(step, LeftoverAction::Kill) { Signal::KILL } else { self.plan.signal };
-                    wait.note_stop(signal.as_raw());
-                }
                 self.left_behind(step, count, &who);
             }
             Report::Stopped { signal } => {
@@ -350,8 +359,8 @@ impl<'a> Supervisor<'a> {
     }
 
     fn left_behind(&self, step: LeftoverAction, count: i32, who: &str) {
-        let is_unexpected = matches!(self.watch.job(), Some(JobEnd::Exited(_)))
-            && !self.was_stopped
+        let is_unexpected = self.awaited == Awaited::Work
+            && self.child_wait.is_some_and(|wait| !wait.was_stopped())
             && self.watch.loss().is_none();
         self.told.left_behind(step, count, who, self.plan, is_unexpected);
     }
@@ -359,6 +368,11 @@ impl<'a> Supervisor<'a> {
     /// The command's first process has ended.
     fn command_ended(&mut self, job: JobEnd) {
         if !self.waits_for_children {
+            return self.ended(job);
+        }
+        if self.awaited == Awaited::Work && super::stop::is_requested() {
+            // As after `trap 'exit 0' TERM; sleep infinity & wait`. It keeps its exit code, and nothing is recorded.
+            self.guardian.instruct(Instruction::Tidy);
             return self.ended(job);
         }
         self.child_wait = Some(ChildWait::after(job));
@@ -390,12 +404,22 @@ impl<'a> Supervisor<'a> {
     fn forward(&mut self) {
         self.guardian.reap();
         for signal in self.senses.signals.take() {
-            super::stop::note(signal);
+            self.note(signal);
             if self.senses.front.is_none() {
                 self.signal(Heard { signal, reached: false, by_terminal: false, at: self.context.now() });
             } else {
                 self.heard_by(signal, Side::Wrapper, false);
             }
+        }
+    }
+
+    /// Notes a signal at once. On a terminal, the job can have ended of it before it is judged.
+    fn note(&mut self, signal: i32) {
+        super::stop::note(signal);
+        self.was_stopped |= self.watch.job().is_none() && signals::asks_to_end(signal);
+        if super::stop::is_requested_by(signal) {
+            self.guardian.deadline.raise(Flag::Stopping);
+            self.child_wait.iter_mut().for_each(|wait| wait.note_stop(signal));
         }
     }
 
@@ -410,7 +434,7 @@ impl<'a> Supervisor<'a> {
         match said {
             FrontSays::Signal { signal, by_terminal } => {
                 if self.senses.signals.catches(signal) {
-                    super::stop::note(signal);
+                    self.note(signal);
                     self.heard_by(signal, Side::Front, by_terminal);
                 }
             }
@@ -426,13 +450,11 @@ impl<'a> Supervisor<'a> {
 
     fn signal(&mut self, heard: Heard) {
         let Heard { signal, reached, by_terminal, at } = heard;
-        self.was_stopped |= self.watch.job().is_none() && signals::asks_to_end(signal);
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
             if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, at, self.context.now()) };
-        if let (Some(wait), Meaning::HandOn) = (&mut self.child_wait, meaning) {
+        if self.child_wait.is_some() && meaning == Meaning::HandOn {
             if super::stop::is_requested_by(signal) {
-                wait.note_stop(signal);
                 return self.stop_children();
             }
             // The guardian reports only stops of the command.
@@ -511,6 +533,10 @@ impl<'a> Supervisor<'a> {
     }
 
     fn done(mut self, left: i32) -> Outcome {
+        if self.child_wait.is_some() {
+            // A signal to the whole group or unit ends the work directly, and this process may not have taken it yet.
+            self.forward();
+        }
         if let Some(wait) = self.child_wait {
             if wait.was_stopped() {
                 self.lease.mark_cut_off();
@@ -602,9 +628,13 @@ impl<'a> Supervisor<'a> {
 
     fn outcome(self, taken_over: TakenOver) -> Outcome {
         let TakenOver { killed, left, unknown, .. } = taken_over;
-        let job = self.watch.job().unwrap_or(JobEnd::Unseen);
+        let mut job = self.watch.job().unwrap_or(JobEnd::Unseen);
         if killed.count > 0 && matches!(job, JobEnd::Exited(_) | JobEnd::Killed(_)) {
             self.left_behind(LeftoverAction::Kill, killed.count, &killed.who);
+            // The guardian failed before it could wait for them.
+            if matches!(job, JobEnd::Exited(0)) && self.awaited != Awaited::Nobody && !self.was_stopped {
+                job = JobEnd::CutOff;
+            }
         }
         self.told.run_on(left, unknown);
         let (was_stopped, was_revoked) = (self.was_stopped, self.is_given_back);

@@ -1,0 +1,109 @@
+//! `fence --replace`: replaces a file, but only with complete output.
+//!
+//! The end of a pipe does not show that its writer has finished. A command's exit code does, and so the form with a
+//! command is the safe one. Both forms also ask the run around them whether the job is being stopped.
+
+use std::ffi::OsString;
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::path::Path;
+use std::process::Stdio;
+
+use leasehold::{FencedFile, FencedFileError, LeaseName, Replacement, Token};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::retry_on_intr;
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+
+use crate::context::child;
+use crate::job::Signals;
+use crate::job::deadline::{EnclosingRun, Flag};
+use crate::output::exit::{Ending, Exit, Failure, stale};
+
+/// Replaces a file with the output of `argv`, or without one with stdin, if its mark lets the token pass.
+pub(super) fn run(
+    path: &Path,
+    name: &LeaseName,
+    token: Token,
+    argv: &[OsString],
+    quiet: bool,
+) -> Result<Ending, Failure> {
+    let place = path.display().to_string();
+    let failed = |e| Failure::new(Exit::Internal, format_args!("{place} was not replaced: {e}"));
+    let run = EnclosingRun::open();
+    // Caught, so that the temporary file is removed.
+    let signals = Signals::catch_these(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], &[]).map_err(failed)?;
+    let mut new = FencedFile::new(path).begin().map_err(failure)?;
+    let mut command = if argv.is_empty() { None } else { Some(child::spawn(argv, Stdio::piped())?) };
+    let (stdin, stdout) = (io::stdin(), command.as_mut().and_then(|command| command.stdout.take()));
+    let mut input = Some(stdout.as_ref().map_or_else(|| stdin.as_fd(), AsFd::as_fd));
+    let (mut is_empty, mut buffer) = (true, vec![0; 1 << 16]);
+    while input.is_some() || command.is_some() {
+        match copy_some(input, &signals, &mut buffer, &mut new).map_err(failed)? {
+            Some(0) => input = None,
+            Some(_) => is_empty = false,
+            None => {}
+        }
+        if let Some(&signal) = signals.take().first() {
+            return Ok(Ending::Interrupted(signal));
+        }
+        match command.as_mut().map_or(Ok(None), |command| command.try_wait()).map_err(failed)? {
+            Some(status) if status.success() => command = None,
+            Some(status) if quiet => return Ok(child::ending(status)),
+            Some(status) => {
+                let message = format_args!("{place} was not replaced: the command ended with {status}");
+                return Err(Failure::new(child::ending(status), message));
+            }
+            None => {}
+        }
+    }
+    // Before the checks, because it can take long.
+    new.flush().map_err(failed)?;
+    if let Some(&signal) = signals.take().first() {
+        return Ok(Ending::Interrupted(signal));
+    }
+    if run.has(Flag::Stopping) || run.has(Flag::CutShort) {
+        let why = "the job is being stopped, so its output may be incomplete";
+        return stale(quiet, format_args!("{place} was not replaced: {why}"));
+    }
+    if is_empty && argv.is_empty() && path.metadata().is_ok_and(|old| old.len() > 0) {
+        let why = "stdin was empty, as it is after a failed command. To allow empty output, give the command after `--`";
+        let refusal = Failure::new(Exit::Failed, format_args!("{place} was not replaced: {why}"));
+        return if quiet { Ok(refusal.ending) } else { Err(refusal) };
+    }
+    match new.commit(name, token) {
+        Ok(()) => Ok(Exit::Ok.into()),
+        Err(FencedFileError::Stale(e)) => {
+            crate::context::history::refused(name, &e, &place);
+            stale(quiet, format_args!("{place}: {e}"))
+        }
+        Err(e) => Err(failure(e)),
+    }
+}
+
+/// Waits for input, a signal or the end of a child. Returns the number of bytes copied, if `input` was ready.
+fn copy_some(
+    input: Option<BorrowedFd<'_>>,
+    signals: &Signals,
+    buffer: &mut [u8],
+    new: &mut Replacement,
+) -> io::Result<Option<usize>> {
+    let mut ready = vec![PollFd::new(&signals.bell, PollFlags::IN)];
+    ready.extend(input.map(|input| PollFd::from_borrowed_fd(input, PollFlags::IN)));
+    retry_on_intr(|| poll(&mut ready, None))?;
+    if !ready[0].revents().is_empty() {
+        return (&signals.bell).read(buffer).map(|_| None);
+    }
+    let Some(input) = input else { return Ok(None) };
+    let count = retry_on_intr(|| rustix::io::read(input, &mut *buffer))?;
+    new.write_all(&buffer[..count]).map(|()| Some(count))
+}
+
+fn failure(error: FencedFileError) -> Failure {
+    let exit = match &error {
+        FencedFileError::OtherName { .. } | FencedFileError::NewerFormat(_) => Exit::Config,
+        FencedFileError::Busy(_) => Exit::Unavailable,
+        FencedFileError::OtherOwner(_) => Exit::Permission,
+        _ => Exit::Internal,
+    };
+    Failure::new(exit, error)
+}

@@ -1,0 +1,102 @@
+//! The guardian's wait for the background work of a command that has ended.
+
+use leasehold::{BootTime, Clock, SystemClock};
+use rustix::process::{Pid, Signal, WaitStatus};
+
+use super::{Guardian, Phase};
+use crate::job::args::RunArgs;
+use crate::job::process::background::{QUIET_WAIT, WORK_LOOK, Work};
+use crate::job::protocol::{LeftoverAction, Report};
+use crate::job::wrapper::deadline::Flag;
+
+/// Which processes keep the lease after the command has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    /// `--stop-children`.
+    Nobody,
+    /// The work of a command that has succeeded. A failed one may not have got as far as ending its helpers.
+    #[default]
+    Work,
+    /// `--wait-for-children`.
+    Everybody,
+}
+
+impl Awaited {
+    pub(super) const ALL: [Self; 3] = [Self::Nobody, Self::Work, Self::Everybody];
+
+    pub(crate) fn of(args: &RunArgs) -> Self {
+        match (args.stop_children, args.wait_for_children) {
+            (true, _) => Self::Nobody,
+            (_, true) => Self::Everybody,
+            _ => Self::Work,
+        }
+    }
+
+    /// In the guardian's command line.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Self::Nobody => "nobody",
+            Self::Work => "work",
+            Self::Everybody => "everybody",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wait {
+    command: i32,
+    /// What the last look found.
+    work: Work,
+    report_at: BootTime,
+}
+
+impl Guardian {
+    /// The command has ended, and has left processes.
+    pub(super) fn begin_wait(&mut self, command: Pid, status: WaitStatus) {
+        let is_running = self.phase == Phase::Running;
+        let waits = match self.awaited {
+            Awaited::Nobody => false,
+            Awaited::Work => is_running && status.exit_status() == Some(0),
+            Awaited::Everybody => true,
+        };
+        if !waits {
+            return;
+        }
+        let now = SystemClock.now();
+        self.wait =
+            Some(Wait { command: command.as_raw_pid(), work: Work::Running, report_at: now + QUIET_WAIT });
+        if is_running {
+            self.phase = Phase::Waiting(now);
+        }
+        self.tell(&Report::Waiting);
+    }
+
+    /// Looks for work. If there is some, the wait goes on, and this returns true.
+    pub(super) fn awaits_work(&mut self, now: BootTime) -> bool {
+        let Some(mut wait) = self.wait else { return false };
+        let limit = (now + WORK_LOOK).min(self.times.term_at).min(self.times.kill_at);
+        // In a storm, processes end faster than a look finds them.
+        let is_all_work = self.awaited == Awaited::Everybody || self.in_a_storm;
+        wait.work = if is_all_work { Work::Running } else { self.tree.work(wait.command, limit) };
+        if wait.work == Work::Running {
+            self.phase = Phase::Waiting(now + WORK_LOOK);
+            if now >= wait.report_at {
+                let who = if is_all_work { self.glance() } else { self.tree.workers(wait.command, limit) };
+                self.tell_left(LeftoverAction::Wait, &who);
+                if !who.is_empty() {
+                    wait.report_at = BootTime::MAX;
+                }
+            }
+        }
+        self.wait = Some(wait);
+        wait.work == Work::Running
+    }
+
+    /// The whole tree is about to get `signal`. Unfinished work makes the run fail.
+    pub(super) fn cut_short(&mut self, signal: Signal) {
+        self.raise(Flag::CutShort);
+        if self.wait.is_some_and(|wait| wait.work != Work::Done) {
+            self.tell(&Report::Killed { signal: signal.as_raw() });
+        }
+    }
+}
