@@ -293,8 +293,8 @@ impl Guardian {
     fn kill(&mut self) {
         if self.phase != Phase::Killing {
             self.phase = Phase::Killing;
-            self.cut_short(Signal::KILL);
             self.tree.hurry(!self.on_terminal);
+            self.cut_short(Signal::KILL);
             if self.started && self.job.is_none() {
                 self.tell_left(LeftoverAction::Kill, &self.glance());
             }
@@ -490,8 +490,8 @@ impl Guardian {
         };
         let kill_at = kill_at.min(before);
         self.phase = Phase::Stopping(kill_at);
-        self.cut_short(self.first);
         self.tree.hurry(!self.on_terminal);
+        self.cut_short(self.first);
         let fresh = self.tree.tell(self.first, &mut self.told, kill_at.min(self.times.kill_at));
         if self.job.is_none() {
             self.tell_left(LeftoverAction::Stop, &fresh);

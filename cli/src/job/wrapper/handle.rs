@@ -176,9 +176,9 @@ impl GuardianHandle {
 
     /// Kills the guardian, inherits its tree, and kills that.
     pub(crate) fn take_over(&mut self) -> TakenOver {
-        self.deadline.raise(Flag::CutShort);
         let before = getpriority_process(None);
         self.tree.hurry(false);
+        self.deadline.raise(Flag::CutShort);
         self.reap();
         if self.ended.is_none() {
             self.tree.inherit_from(self.pid);
