@@ -89,6 +89,14 @@ def test_a_wrong_name(memory, wrong):
             use()
 
 
+@each("mistake", ["job ", "redis://app:hunter2@store"])
+def test_a_mistaken_name_is_read_but_not_acquired(memory, mistake):
+    with pytest.raises(lh.ConfigError, match="a lease name must not") as refusal:
+        enter(memory, mistake)
+    assert "hunter2" not in str(refusal.value)
+    assert memory.get(mistake, "key") is None
+
+
 def test_an_unusual_name(client, name):
     assert is_free(client, f"{name}/é 鍵 🔒 {{tag}} 'quoted' 100%")
 

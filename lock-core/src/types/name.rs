@@ -10,6 +10,8 @@ use std::sync::Arc;
 /// # Contract
 /// * Every valid name works on every store, and two different names are two different leases; names are not
 ///   normalised (`name/distinct_names_are_independent`).
+/// * A name with surrounding white space, or with the password of a URL, can be inspected and freed, but
+///   [not acquired](LeaseName::refuse_for_acquire).
 /// * Cloning shares the text: a clone allocates nothing.
 ///
 /// ```
@@ -52,6 +54,16 @@ pub enum NameError {
     /// A stored name cannot be decoded, so another program wrote it.
     #[error("this is not an encoded lease name: it was not written by leasehold")]
     BadEncoding,
+    /// The name begins or ends with white space, so it cannot be acquired.
+    #[error(
+        "a lease name must not begin or end with white space, because it would not exclude the name without it: remove the white space"
+    )]
+    SurroundingWhiteSpace,
+    /// The name contains a URL with a password, so it cannot be acquired.
+    #[error(
+        "a lease name must not contain a URL with a password, because names are stored and listed in plain text: remove the password, or give that URL as the store"
+    )]
+    Password,
 }
 
 crate::debug_as_display!(NameError);
@@ -84,6 +96,21 @@ impl LeaseName {
             return Err(NameError::ControlCharacter { at, code: u32::from(c) });
         }
         Ok(LeaseName(Arc::from(text)))
+    }
+
+    /// Refuses a name that is almost certainly a mistake. Every way to acquire calls this. Stores can have such names,
+    /// so everything else accepts them.
+    ///
+    /// # Errors
+    /// [`NameError::SurroundingWhiteSpace`] or [`NameError::Password`].
+    pub fn refuse_for_acquire(&self) -> Result<(), NameError> {
+        match self.as_str() {
+            // These are derived from names that may be stored already.
+            text if text.starts_with(Self::RESERVED) => Ok(()),
+            text if text.split("://").skip(1).any(has_password) => Err(NameError::Password),
+            text if text.trim() != text => Err(NameError::SurroundingWhiteSpace),
+            _ => Ok(()),
+        }
     }
 
     /// The name as it was given.
@@ -166,6 +193,21 @@ impl LeaseName {
     }
 }
 
+/// Whether the part of a URL after `://` has a password in its login or its query.
+fn has_password(url: &str) -> bool {
+    let authority = url.split(['/', '?', '#']).next().unwrap_or(url);
+    let in_login = match authority.rsplit_once('@') {
+        Some((login, _)) => login.split_once(':').is_some_and(|(_, password)| !password.is_empty()),
+        // An unencoded `/` in a password ends the authority early, and leaves a port that is not a number.
+        None => {
+            let port = authority.rsplit_once(':').map_or("", |(_, port)| port);
+            url.contains('@') && !port.ends_with(']') && !port.bytes().all(|b| b.is_ascii_digit())
+        }
+    };
+    let mut params = url.split(['?', '&']).skip(1).filter_map(|param| param.split_once('='));
+    in_login || params.any(|(key, value)| key.to_ascii_lowercase().ends_with("password") && !value.is_empty())
+}
+
 impl FromStr for LeaseName {
     type Err = NameError;
     fn from_str(text: &str) -> Result<Self, NameError> {
@@ -210,6 +252,33 @@ mod tests {
         assert!(LeaseName::new("x".repeat(512)).is_ok());
         assert_eq!(LeaseName::new("a\u{0}"), Err(NameError::ControlCharacter { at: 1, code: 0 }));
         assert_eq!(LeaseName::new("a\u{85}"), Err(NameError::ControlCharacter { at: 1, code: 0x85 }));
+    }
+
+    #[test]
+    fn only_mistakes_are_refused_for_an_acquire() {
+        let refusal = |text: &str| LeaseName::new(text).expect("legal").refuse_for_acquire().err();
+        for text in [" a", "a ", "a\u{a0}", " "] {
+            assert_eq!(refusal(text), Some(NameError::SurroundingWhiteSpace), "{text:?}");
+        }
+        for text in [
+            "redis://:pw@h",
+            "backup/postgres://u:p@w@h/db ",
+            "s3://id:ab/cd@bucket",
+            "jdbc:postgresql://h/db?user=u&password=pw",
+        ] {
+            assert_eq!(refusal(text), Some(NameError::Password), "{text:?}");
+        }
+        for text in [
+            "a b",
+            "u:v@w",
+            "ssh://git@h:22/repo",
+            "https://h:8443/@alice",
+            "https://[::1]/@alice",
+            "redis://h?password_file=f",
+            "leasehold:gate/a ",
+        ] {
+            assert_eq!(refusal(text), None, "{text:?}");
+        }
     }
 
     #[test]

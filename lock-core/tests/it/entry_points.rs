@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::testing::{Call, TestStore, Trouble};
-use leasehold_core::{Error, Lease, LeaseClient, LeaseName, Settings, Wait};
+use leasehold_core::{Error, Lease, LeaseClient, LeaseName, NameError, Settings, Token, Wait};
 use tokio::time::Instant;
 
 const EXCLUSIVE: [&str; 7] =
@@ -111,5 +111,35 @@ async fn a_leader_with_a_short_max_hold_gets_to_work() -> Result<(), Error> {
     let election = TestStore::on_tokio_clock().client().election("n").max_hold(Duration::from_secs(1));
     let term = election.campaign().await?;
     assert!(term.run(tokio::time::sleep(Duration::from_millis(800))).await.is_ok());
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mistaken_name_is_refused_but_its_values_can_be_removed() -> Result<(), Error> {
+    let (store, settings) = (TestStore::on_tokio_clock(), Settings::new());
+    let client = store.client();
+    for (text, why) in [("n ", NameError::SurroundingWhiteSpace), ("redis://:hunter2@h", NameError::Password)]
+    {
+        let (lock, name) = (client.lock(text), name(text));
+        for error in [
+            client.try_acquire(&name, &settings).await.err().map(Error::from),
+            client.acquire(&name, &settings, Wait::Forever).await.err().map(Error::from),
+            client.acquire_observed(&name, &settings, Wait::Forever, |_| {}).await.err().map(Error::from),
+            lock.acquire().await.err(),
+            lock.acquire_detached(WAIT).await.err(),
+            lock.clone().shared().acquire().await.err(),
+            lock.clone().limit(2).acquire().await.err(),
+            lock.clone().once_for("key").acquire().await.err(),
+            client.lock_all(["a", text]).acquire().await.err(),
+            client.election(text).campaign().await.err(),
+        ] {
+            assert!(matches!(error, Some(Error::Name(found)) if found == why), "{text}: {error:?}");
+            assert!(!format!("{error:?}").contains("hunter2"));
+        }
+        let values = client.backend().facets().fenced.expect("fenced values");
+        values.put(&name, "key", b"value", Token::FIRST).await?;
+        assert!(client.forget_values(&name).await?);
+        assert!(lock.reset_keys_older_than(Duration::ZERO).await?.is_empty());
+    }
     Ok(())
 }

@@ -28,6 +28,9 @@ pub enum Wait {
 #[derive(Clone, thiserror::Error)]
 #[non_exhaustive]
 pub enum AcquireError {
+    /// The name [cannot be acquired](LeaseName::refuse_for_acquire). Nothing was sent.
+    #[error(transparent)]
+    Name(#[from] crate::NameError),
     /// The settings conflict with each other. Nothing was sent.
     #[error(transparent)]
     Settings(#[from] SettingsError),

@@ -22,6 +22,7 @@ impl LeaseClient {
         name: &LeaseName,
         settings: &Settings,
     ) -> Result<TryAcquire, AcquireError> {
+        name.refuse_for_acquire()?;
         Waiting::new(self, settings, None).acquire(name, settings, Role::Lock).await
     }
 
@@ -69,6 +70,7 @@ impl LeaseClient {
         settings: &Settings,
         wait: Wait,
     ) -> Result<Lease, AcquireError> {
+        name.refuse_for_acquire()?;
         Waiting::new(self, settings, Some(wait)).lease(name, settings, Role::Lock).await
     }
 
@@ -84,6 +86,7 @@ impl LeaseClient {
         wait: Wait,
         mut observe: impl FnMut(&Contention) + Send,
     ) -> Result<Lease, AcquireError> {
+        name.refuse_for_acquire()?;
         let mut waiting = Waiting::new(self, settings, Some(wait)).observed_by(&mut observe);
         waiting.lease(name, settings, Role::Lock).await
     }

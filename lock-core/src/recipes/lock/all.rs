@@ -130,6 +130,7 @@ impl LockAll {
     fn sorted(&self) -> Result<Vec<(LeaseName, bool)>, Error> {
         let given = self.names.iter().map(|(name, is_shared)| Ok((name.clone()?, *is_shared)));
         let given = given.collect::<Result<Vec<_>, NameError>>()?;
+        given.iter().try_for_each(|(name, _)| name.refuse_for_acquire())?;
         let mut names = given.clone();
         names.sort_unstable();
         match names.windows(2).find(|pair| pair[0].0 == pair[1].0) {

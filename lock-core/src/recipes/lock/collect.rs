@@ -214,7 +214,7 @@ impl LeaseClient {
             return Err(Error::Held { name: name.clone(), waited: Duration::ZERO, seen });
         }
         let ttl = FORGET_TTL.max(profile.ttl_min).min(profile.ttl_max);
-        let lease = self.lock(name).ttl(ttl).try_acquire().await?;
+        let lease = self.lock(name).ttl(ttl).wait(Duration::ZERO).acquire_for_removal().await?;
         let forgetting = async {
             let mark = self.bounded(OP, Effect::Unknown, high_water_mark(values, name)).await?;
             if self.forget_at(name, mark).await? {

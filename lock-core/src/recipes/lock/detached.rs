@@ -74,7 +74,7 @@ impl Lock {
         duration: Duration,
         mut observe: impl FnMut(&Contention) + Send,
     ) -> Result<Detachable, Error> {
-        let (name, mut options) = (self.name.clone()?, self.options.clone());
+        let (name, mut options) = (self.name_to_acquire()?, self.options.clone());
         self.refuse_options_of_a_running_holder()?;
         options.client.refuse_detached()?;
         options.settings = Settings { is_joint: true, ..options.settings.ttl(duration).fixed() };

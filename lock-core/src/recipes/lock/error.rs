@@ -248,6 +248,7 @@ impl Contention {
 impl From<AcquireError> for Error {
     fn from(error: AcquireError) -> Self {
         match error {
+            AcquireError::Name(error) => Error::Name(error),
             AcquireError::Settings(error) => Error::Settings(error),
             AcquireError::Backend(error) => Error::Backend(error),
             AcquireError::TimedOut { name, waited, seen } => Error::Held { name, waited, seen },

@@ -191,8 +191,18 @@ impl Lock {
         &self,
         mut observe: impl FnMut(&Contention) + Send,
     ) -> Result<Lease, Error> {
-        let (name, settings) = (self.name.clone()?, self.options.checked()?);
+        let (name, settings) = (self.name_to_acquire()?, self.options.checked()?);
         self.acquire_within(&mut self.options.waiting().observed_by(&mut observe), &name, &settings).await
+    }
+
+    fn name_to_acquire(&self) -> Result<LeaseName, NameError> {
+        self.name.clone().and_then(|name| name.refuse_for_acquire().map(|()| name))
+    }
+
+    /// Acquires the lock in order to remove what is stored under its name, which may be one that users cannot acquire.
+    async fn acquire_for_removal(&self) -> Result<Lease, Error> {
+        let (name, settings) = (self.name.clone()?, self.options.checked()?);
+        self.acquire_within(&mut self.options.waiting(), &name, &settings).await
     }
 
     async fn acquire_within(

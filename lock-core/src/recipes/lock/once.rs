@@ -258,7 +258,8 @@ impl OncePer {
     /// # Cancel safety
     /// As [`Lock::acquire`].
     pub async fn acquire(&self) -> Result<Option<Lease>, Error> {
-        let (name, former) = (self.lock.name.clone()?, FormerHolder::new(&self.lock.options.client, false));
+        let (name, former) =
+            (self.lock.name_to_acquire()?, FormerHolder::new(&self.lock.options.client, false));
         let mut observe = |_: &Contention| former.refused();
         let mut waiting = self.lock.options.waiting().of_several_calls(true).observed_by(&mut observe);
         let status = self.status_within(&mut waiting, &name).await?;

@@ -75,7 +75,7 @@ impl Lock {
     async fn acquire_for_reset(&self) -> Result<Lease, Error> {
         // Refuses a lock that can have no record before anything is written.
         self.stored(RecordKind::Periods)?;
-        self.acquire().await
+        self.acquire_for_removal().await
     }
 
     fn resetter(&self, lease: &Lease) -> Writer {
