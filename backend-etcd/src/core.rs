@@ -15,6 +15,7 @@ use std::time::Duration;
 use etcd_client::{Compare, CompareOp, KeyValue, PutOptions, Txn, TxnOp};
 use leasehold_backend_common::Contended;
 use leasehold_backend_common::call::Call;
+use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_core::{BackendError, BootTime, HolderView, LeaseName, LostCause, OwnerId, Token};
 use parking_lot::Mutex;
 
@@ -50,6 +51,8 @@ pub(crate) struct Store {
     pub(crate) brief: BriefHolds,
     /// Names that others had lately.
     pub(crate) contended: Contended,
+    /// By prefix.
+    pub(crate) grant_watches: Mutex<HashMap<String, GrantWatch>>,
     /// Owners with attempts under way, or of unknown outcome.
     unclear: Mutex<HashMap<OwnerId, Unclear>>,
     /// Keep-alives that were answered by somebody who was not the leader any more.
@@ -58,6 +61,15 @@ pub(crate) struct Store {
     pub(crate) keeps_ends: std::sync::atomic::AtomicBool,
     /// Tells background tasks that the backend is closed.
     pub(crate) closing: tokio::sync::watch::Sender<bool>,
+}
+
+/// The latest token of each lease key that was created since the previous read.
+pub(crate) type Created = Arc<Mutex<HashMap<Vec<u8>, Token>>>;
+
+/// A watch that collects grants.
+pub(crate) struct GrantWatch {
+    pub(crate) created: Created,
+    pub(crate) reader: AbortOnDrop,
 }
 
 /// What may still arrive for an owner.
@@ -92,6 +104,7 @@ impl Store {
             places: Places::default(),
             brief: BriefHolds::default(),
             contended: Contended::default(),
+            grant_watches: Mutex::default(),
             unclear: Mutex::default(),
             stale: std::sync::atomic::AtomicU64::new(0),
             keeps_ends: std::sync::atomic::AtomicBool::new(false),

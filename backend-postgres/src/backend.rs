@@ -189,6 +189,7 @@ impl LeaseBackend for PostgresBackend {
         facets.movable = Some(self);
         facets.sweep = Some(self);
         facets.observe = Some(self);
+        facets.last_grants = Some(self);
         facets.waiters = Some(self);
         facets
     }

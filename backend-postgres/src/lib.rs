@@ -15,6 +15,7 @@ pub mod examine;
 mod fence;
 mod fragments;
 mod from_sqlx;
+mod last_grants;
 mod lease;
 mod lifecycle;
 mod member;

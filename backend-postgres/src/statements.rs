@@ -138,9 +138,10 @@ macro_rules! statements {
 }
 
 /// Statements on rows of either table: they have the same columns.
-const SHARED: [&str; 16] = [
+const SHARED: [&str; 17] = [
     "arm",
     "count_names",
+    "last_grants",
     "look",
     "list",
     "join",
@@ -190,6 +191,7 @@ statements! {
     join = "sql/join.sql",
     join_polling = "sql/join.sql",
     join_reader = "sql/join.sql",
+    last_grants = "sql/last_grants.sql",
     leave = "sql/leave.sql",
     list = "sql/list.sql",
     lock_acquire = "sql/lock_acquire.sql",

@@ -170,6 +170,7 @@ impl LeaseBackend for RecordBackend {
         facets.waiters = client.options.has_queue.then_some(client);
         if client.options.can_list {
             facets.admin = Some(client);
+            facets.last_grants = Some(client);
             facets.movable = Some(client);
             facets.sweep = client.options.can_delete.then_some(client);
         }

@@ -22,6 +22,7 @@ mod finish;
 mod format;
 mod handshake;
 mod known_pauses;
+mod last_grants;
 mod lease;
 mod line;
 mod mailbox;

@@ -8,6 +8,7 @@
 //! that broke off is repeated: none is ever lowered. The first one decides which of two operators was quicker.
 
 mod collect;
+mod last_grants;
 pub(crate) mod member;
 mod movable;
 mod scan;

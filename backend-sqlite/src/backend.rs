@@ -216,6 +216,7 @@ impl LeaseBackend for SqliteBackend {
         facets.movable = Some(self);
         facets.sweep = Some(self);
         facets.observe = Some(self);
+        facets.last_grants = Some(self);
         facets.convert = Some(self);
         facets.waiters = Some(self);
         facets

@@ -12,6 +12,7 @@ mod descriptor;
 mod error;
 pub mod examine;
 mod fence;
+mod last_grants;
 mod lease;
 mod schema;
 mod sys;

@@ -131,6 +131,7 @@ impl LeaseBackend for ZkBackend {
         facets.movable = Some(self);
         facets.sweep = Some(self);
         facets.observe = Some(self);
+        facets.last_grants = Some(self);
         facets.convert = Some(self);
         facets.waiters = Some(self);
         facets

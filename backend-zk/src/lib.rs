@@ -15,6 +15,7 @@ mod fence;
 #[cfg(test)]
 mod golden;
 mod keys;
+mod last_grants;
 mod lease;
 mod lifecycle;
 mod movable;

@@ -21,6 +21,7 @@ pub use crate::contract::backend::{
 };
 pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
+pub use crate::contract::last_grants::{LastGrant, LastGrants};
 pub use crate::contract::observe::{Observe, Watcher};
 #[doc(hidden)]
 pub use crate::contract::pause::PauseRivals;

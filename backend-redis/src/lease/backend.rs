@@ -182,6 +182,7 @@ impl LeaseBackend for RedisBackend {
         facets.movable = Some(self);
         facets.sweep = Some(self);
         facets.observe = Some(self);
+        facets.last_grants = Some(self);
         facets.waiters = Some(self);
         facets.convert = Some(self);
         facets.grants_permits = self.store.grants_permits();

@@ -214,6 +214,8 @@ pub struct Facets<'a> {
     pub convert: Option<&'a dyn crate::Convert>,
     /// Who is in a name's queue.
     pub waiters: Option<&'a dyn super::waiters::ListWaiters>,
+    /// The latest grants, including those that have ended.
+    pub last_grants: Option<&'a dyn super::last_grants::LastGrants>,
     /// The pages that clients clean up by themselves.
     pub sweep: Option<&'a dyn super::sweep::Sweep>,
     /// Whether `acquire` and `waiter` take [`Mode::Permits`](crate::Mode::Permits). Otherwise the client takes permits one by

@@ -278,6 +278,7 @@ impl LeaseBackend for QuorumBackend {
         Facets {
             admin: Some(self),
             sweep: Some(self),
+            last_grants: Some(self),
             examine: Some(self),
             fenced: keeps_values.then_some(self as _),
             movable: keeps_values.then_some(self as _),

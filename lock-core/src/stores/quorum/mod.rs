@@ -40,6 +40,7 @@ mod examine;
 mod fenced;
 mod identity;
 mod join;
+mod last_grants;
 mod movable;
 mod nodes;
 mod quarantine;
