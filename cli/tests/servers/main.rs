@@ -29,3 +29,4 @@ mod scans;
 mod stuck_page;
 mod timeouts;
 mod top;
+mod watch;

@@ -1,13 +1,15 @@
 //! `leasehold watch`: a line for every change, as long as somebody reads them.
 //!
-//! No store tells of all its names, so the list is read again and again, and compared with the one before. Who comes and
-//! goes between two looks is not seen.
+//! The list is read again and again, and compared with the one before. [`brief`] adds the leases that no list has shown.
+
+mod brief;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::{BackendContext, BackendError, HolderView, Inspection, LeaseClient, LeaseName};
+use leasehold::backend::LastGrant;
+use leasehold::{BackendContext, BackendError, HolderView, Inspection, LeaseClient, LeaseName, Token};
 use serde_json::json;
 
 use crate::context::connect::Target;
@@ -18,6 +20,7 @@ use crate::output::progress::{LISTING, with_progress_if};
 use crate::output::report::write_line;
 use crate::output::show::{holder_json, millis, rfc3339, unix_now};
 use crate::output::stdout::write;
+use brief::{BriefLeases, Grants, Taken};
 
 #[derive(Debug, Args)]
 pub(crate) struct WatchArgs {
@@ -32,12 +35,15 @@ pub(crate) struct WatchArgs {
     output: StreamOutput,
 }
 
-/// What is taken, by name.
-type Taken = BTreeMap<LeaseName, Inspection>;
-
-async fn look(client: &LeaseClient, prefix: &str) -> Result<Taken, BackendError> {
+/// The grants come first, so that one which the list lacks has ended. A migration's are read again at the start, because only the list
+/// connects to its stores.
+async fn look(client: &LeaseClient, prefix: &str, is_first: bool) -> Result<(Grants, Taken), BackendError> {
+    let mut grants = Grants::read(client, prefix).await?;
     let taken = client.taken(prefix).await?;
-    Ok(taken.into_iter().map(|seen| (seen.name.clone(), seen)).collect())
+    if is_first && client.backend().facets().serving.is_some() {
+        grants = Grants::read(client, prefix).await?;
+    }
+    Ok((grants, taken.into_iter().map(|seen| (seen.name.clone(), seen)).collect()))
 }
 
 pub(crate) fn run(target: Target<'_>, args: &WatchArgs) -> Result<Ending, Failure> {
@@ -47,15 +53,16 @@ pub(crate) fn run(target: Target<'_>, args: &WatchArgs) -> Result<Ending, Failur
 /// Looks again and again. A store that does not answer for a while is waited for; the first look must succeed.
 async fn watch(client: &LeaseClient, context: &BackendContext, args: &WatchArgs) -> Result<Ending, Failure> {
     let mut before: Option<Taken> = None;
-    let mut is_away = false;
+    let (mut is_away, mut brief) = (false, BriefLeases::default());
     loop {
-        let looking = look(client, &args.prefix);
+        let looking = look(client, &args.prefix, before.is_none());
         match with_progress_if(before.is_none(), context, LISTING, looking).await {
-            Ok(now) => {
+            Ok((grants, now)) => {
                 if std::mem::take(&mut is_away) {
                     write_line("leasehold: the store responds again");
                 }
-                if !tell(&changes(before.as_ref(), &now), args.output)? {
+                let brief = brief.among(grants, before.as_ref(), &now);
+                if !tell(&changes(before.as_ref(), &brief, &now), args.output)? {
                     return Ok(Exit::Ok.into());
                 }
                 before = Some(now);
@@ -77,15 +84,16 @@ async fn watch(client: &LeaseClient, context: &BackendContext, args: &WatchArgs)
 #[derive(Clone, Copy, Debug)]
 struct Change<'a> {
     /// `held` at the first look, then `granted` and `ended`; `kept` for a name that stays taken by nobody, and `free`
-    /// after that.
+    /// after that; `brief` for a lease that was granted and has ended since the previous look.
     event: &'static str,
     name: &'a LeaseName,
     holder: Option<&'a HolderView>,
+    token: Option<Token>,
     free_in: Option<Duration>,
 }
 
 /// The changes between two looks, by name; of one name the ends first.
-fn changes<'a>(before: Option<&'a Taken>, now: &'a Taken) -> Vec<Change<'a>> {
+fn changes<'a>(before: Option<&'a Taken>, brief: &'a [LastGrant], now: &'a Taken) -> Vec<Change<'a>> {
     let nothing: &[HolderView] = &[];
     let holders = |taken: Option<&'a Taken>, name: &LeaseName| {
         taken.and_then(|taken| taken.get(name)).map_or(nothing, |seen: &'a Inspection| &seen.holders[..])
@@ -97,14 +105,22 @@ fn changes<'a>(before: Option<&'a Taken>, now: &'a Taken) -> Vec<Change<'a>> {
         others.iter().any(|other| (other.token, &other.fingerprint) == (holder.token, &holder.fingerprint))
     };
     let mut names: Vec<&LeaseName> = before.into_iter().flat_map(Taken::keys).chain(now.keys()).collect();
+    let brief: BTreeMap<_, _> = brief.iter().map(|grant| (&grant.name, grant.token)).collect();
+    names.extend(brief.keys());
     names.sort_unstable();
     names.dedup();
     let mut found = Vec::new();
     for name in names {
         let (old, new) = (holders(before, name), holders(Some(now), name));
         let free_in = now.get(name).and_then(|seen| seen.free_in);
-        let mut add = |event, holder| found.push(Change { event, name, holder, free_in });
+        let mut add = |event, holder: Option<&'a HolderView>| {
+            let token = if event == "brief" { brief[name] } else { holder.map(|holder| holder.token) };
+            found.push(Change { event, name, holder, token, free_in });
+        };
         old.iter().filter(|holder| !is_among(holder, new)).for_each(|holder| add("ended", Some(holder)));
+        if brief.contains_key(name) {
+            add("brief", None);
+        }
         match (is_kept(before, name), is_kept(Some(now), name)) {
             (false, true) => add("kept", None),
             (true, false) if new.is_empty() => add("free", None),
@@ -124,18 +140,20 @@ fn tell(changes: &[Change<'_>], output: StreamOutput) -> Result<bool, Failure> {
 }
 
 fn line(change: &Change<'_>, at: &str, output: StreamOutput) -> String {
-    let Change { event, name, holder, free_in } = change;
+    let Change { event, name, holder, token, free_in } = change;
     if output == StreamOutput::Json {
         let line = json!({
             "at": at,
             "event": event,
             "name": name.as_str(),
             "holder": holder.map(holder_json),
+            "token": token.map(|token| token.to_string()),
             "free_in_ms": free_in.map(millis),
         });
         return format!("{line}\n");
     }
-    let who = holder.map_or_else(String::new, |holder| {
+    let unseen = || token.map(|token| format!("  {:<8}  {token}", "-")).unwrap_or_default();
+    let who = holder.map_or_else(unseen, |holder| {
         let label = holder.info.label();
         format!("  {}  {}  {label}", holder.fingerprint, holder.token)
     });
@@ -146,7 +164,7 @@ fn line(change: &Change<'_>, at: &str, output: StreamOutput) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold::{OwnerId, Token};
+    use leasehold::OwnerId;
 
     fn taken(names: &[(&str, Option<&HolderView>)]) -> Taken {
         let one = |(name, holder): &(&str, Option<&HolderView>)| {
@@ -164,7 +182,7 @@ mod tests {
         let (a, b) = (holder(1), holder(2));
         let events = |before: Option<&Taken>, now: &Taken| -> Vec<String> {
             let shown = |change: &Change<'_>| format!("{} {}", change.event, change.name);
-            changes(before, now).iter().map(shown).collect()
+            changes(before, &[], now).iter().map(shown).collect()
         };
         let first = taken(&[("x", Some(&a)), ("y", None)]);
         assert_eq!(events(None, &first), ["held x", "kept y"]);
@@ -179,7 +197,13 @@ mod tests {
     fn a_line_is_one_line_and_names_the_token_whole() {
         let holder = HolderView::new(&OwnerId::random(), Token::LAST);
         let name: LeaseName = "a \"b\"".parse().expect("legal");
-        let change = Change { event: "granted", name: &name, holder: Some(&holder), free_in: None };
+        let change = Change {
+            event: "granted",
+            name: &name,
+            holder: Some(&holder),
+            token: Some(holder.token),
+            free_in: None,
+        };
         let text = line(&change, "now", StreamOutput::Text);
         assert_eq!(text, format!("now  granted  a \"b\"  {}  {}\n", holder.fingerprint, Token::LAST));
         let json: serde_json::Value =
