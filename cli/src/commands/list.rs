@@ -111,9 +111,7 @@ async fn list(client: &LeaseClient, context: &BackendContext, args: &ListArgs) -
     let entry = |lease: &Inspection| {
         let under = |name: &LeaseName| {
             let seen = &resolved[resolved.binary_search_by(|seen| seen.name.cmp(name)).ok()?];
-            Some(resolved_json(seen.lease(&lease.name)?, seen, |holder| {
-                lease.name == *if holder.view.is_shared { &holder.name } else { &holder.lease }
-            }))
+            Some(resolved_json(seen.lease(&lease.name)?, seen, |holder| holder.lease == lease.name))
         };
         // Only leasehold's own leases are under neither name.
         under(&lease.name.given())

@@ -56,7 +56,7 @@ fn each_holder_is_shown_under_the_given_name() {
         let held_by = seen["held_by"].as_array().expect("a list");
         assert!(held_by.len() == 2 && held_by.iter().all(|holder| holder["mode"] == mode), "{seen}");
         let listed = json(&bench, &["list", "j"]);
-        assert!(listed[0]["given_name"] == "j" && listed[0]["held_by"][0]["mode"] == mode, "{listed}");
+        assert!(listed[1]["given_name"] == "j" && listed[1]["held_by"][0]["mode"] == mode, "{listed}");
     }
 }
 
@@ -98,7 +98,9 @@ fn list_has_an_entry_for_each_reader() {
     let (all, counts) =
         (list("j"), ["j", "j#", "j#reader-", "j#permit-", "k#"].map(|prefix| list(prefix).len()));
     assert_eq!(counts, [3, 2, 2, 0, 0]);
-    for reader in [0, 1].map(|at| &all[0]["held_by"][at]) {
+    let readers: Vec<_> = all.iter().flat_map(|entry| entry["held_by"].as_array().expect("a list")).collect();
+    assert_eq!(readers.len(), 2, "each holder is listed once: {all:?}");
+    for reader in readers {
         let entry = all.iter().find(|entry| entry["name"] == reader["lease"]).expect("its entry");
         assert_eq!(entry["held_by"], serde_json::json!([reader]));
         assert!(entry["given_name"] == "j" && entry["holders"][0]["label"] == reader["label"], "{entry}");
@@ -112,7 +114,8 @@ fn a_readers_lease_reaches_that_reader_alone() {
     let flags = ["--shared", "--ttl=6s", "--on-revoke=stop"];
     let [asked, forced, other] = ["a", "b", "c"].map(|label| hold(&bench, label, &flags, "$0 check"));
     let seen = json(&bench, &["inspect", "j"]);
-    assert_eq!(json(&bench, &["list"])[0]["held_by"][0]["lease"], seen["held_by"][0]["lease"]);
+    let lease = seen["held_by"][0]["lease"].as_str().expect("a name");
+    assert_eq!(json(&bench, &["list", lease])[0]["held_by"][0]["lease"], lease);
     let [first, second] = [&asked.1, &forced.1].map(|fingerprint| {
         let mut all = seen["held_by"].as_array().expect("a list").iter();
         let lease = all.find(|one| one["fingerprint"] == **fingerprint).and_then(|one| one["lease"].as_str());

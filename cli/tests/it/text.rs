@@ -28,7 +28,9 @@ fn metric_labels_keep_their_backslashes_and_appear_once() {
     assert_eq!(run(&["--metrics-label", r#"u=\\srv\"x"#, "--metrics-election", r"\\j"]).code, 0);
     let page = bench.written("m.prom");
     assert!(page.contains(r#"u="\\\\srv\\\"x""#) && page.contains(r#"election="\\\\j""#), "{page}");
-    assert_eq!(run(&["--metrics-label", "le=1", "j"]).code, 64);
+    for label in ["le=1", "backend=x", "outcome=x"] {
+        assert_eq!(run(&["--metrics-label", label, "j"]).code, 64, "{label}");
+    }
     assert_eq!(run(&["--metrics-label", "a-b=1", "--metrics-label", "a.b=2", "j"]).code, 64);
 }
 

@@ -106,12 +106,15 @@ fn literal(value: &str) -> String {
     value.replace('\\', r"\\")
 }
 
-/// Refuses a label that would appear twice in a series, which makes Prometheus reject the whole page.
+/// Refuses a label that would appear twice in a series, which makes Prometheus reject the whole page, or that
+/// the exporter would drop.
 fn refuse_duplicate_labels(labels: &[(String, String)]) -> Result<(), Failure> {
     for (key, _) in labels {
         let shown = sanitize_label_key(key);
         let why = if matches!(shown.as_str(), "le" | "quantile" | "__name__") {
             "is reserved by Prometheus".to_owned()
+        } else if METRICS.iter().flat_map(|metric| metric.labels).any(|(own, _)| *own == shown) {
+            "is a label of leasehold's own metrics".to_owned()
         } else if labels.iter().any(|(other, _)| other != key && sanitize_label_key(other) == shown) {
             format!("and another label would both be written as {shown}")
         } else {
