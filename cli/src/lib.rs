@@ -34,7 +34,7 @@ use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use leasehold::Registry;
 
 use context::connect::Target;
-use context::{config, registry};
+use context::{command_line, config, registry};
 use job::args::RunArgs;
 use job::behind::Behind;
 use output::duration::parse_positive;
@@ -45,11 +45,11 @@ use output::{help, usage};
 #[derive(Debug, Parser)]
 #[command(name = "leasehold", version, arg_required_else_help = true, subcommand_required = true)]
 struct Cli {
-    /// Store URL, connection string, or name from a configuration file [env: LEASEHOLD_STORE]
+    /// Store URL, connection string, name from a configuration file, or `local` for your own SQLite file [env: LEASEHOLD_STORE]
     #[arg(long, global = true, value_name = "URL-OR-NAME", help_heading = "Global options")]
     store: Option<String>,
 
-    /// Configuration file to read instead of ./leasehold.toml [env: LEASEHOLD_CONFIG]
+    /// Configuration file to read instead of the nearest leasehold.toml [env: LEASEHOLD_CONFIG]
     #[arg(long, global = true, value_name = "FILE", help_heading = "Global options")]
     config: Option<String>,
 
@@ -142,7 +142,8 @@ pub fn main(registry: Registry) -> ExitCode {
         return job::guardian::main();
     }
     registry::REGISTRY.get_or_init(|| registry);
-    let (behind, words) = match Behind::take(std::env::args_os().collect()) {
+    command_line::hide_secrets();
+    let (behind, words) = match Behind::take(command_line::WORDS.clone()) {
         Ok(taken) => taken,
         // The front is gone before anything began.
         Err(_) => return ExitCode::from(Exit::Internal.code()),

@@ -14,20 +14,20 @@ use signal_hook::consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SI
 
 use crate::context::admin::holders;
 use crate::context::admission::Admission;
-use crate::context::config::{Store, Surroundings, private_warning};
+use crate::context::config::Store;
 use crate::context::connect::{CLEAN_UP_LIMIT, Patience, Target, block_on, client_within, finish};
 use crate::context::history::{FLUSH_LIMIT, Recording};
 use crate::context::job_env::ancestors;
 use crate::context::marks::Marks;
 use crate::context::outage;
 use crate::context::suggest::Suggest;
-use crate::context::values::{line, name};
+use crate::context::values::{line, name_to_acquire};
 use crate::job::args::{key_value, signal_name};
 use crate::job::{Caller, Signals};
 use crate::output::duration::{parse, parse_positive, show};
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::next::Next;
-use crate::output::report::{Reporter, Weight, held_by};
+use crate::output::report::{Reporter, held_by};
 use crate::output::show::{millis, rfc3339, unix_now, who, with_place};
 use crate::output::stdout::{deliver, refuse_closed};
 use crate::output::text::plain_lines;
@@ -40,7 +40,7 @@ const ALTERNATIVE: &str = "put the work under `leasehold run`. Across steps, sta
 #[derive(Debug, Args)]
 pub(crate) struct AcquireArgs {
     /// Lease name
-    #[arg(value_name = "NAME", value_parser = name)]
+    #[arg(value_name = "NAME", value_parser = name_to_acquire)]
     name: LeaseName,
     /// Time until the lease expires. Nothing renews it, and nothing stops the work then
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true)]
@@ -100,20 +100,9 @@ fn acquire(target: Target<'_>, args: &AcquireArgs, reporter: Reporter) -> Result
     let meta = with_place(&args.meta).into_iter().chain(reason);
     let holder = HolderInfo::new(args.owner.clone().unwrap_or_else(who), meta).map_err(Failure::usage)?;
     let holder = Marks { is_recorded: args.recording.is_auto(), ..Marks::default() }.added_to(holder);
-    let store = Surroundings::of_process().store_or_warn(target.store, |warning| {
-        let fields = json!({ "message": warning });
-        reporter.say(Weight::Error, "local_store", fields, format_args!("warning: {warning}"));
-    })?;
-    if store.is_implicit {
-        // Two runners would both succeed.
-        let warning = private_warning("no store was chosen", &store.url);
-        reporter.warn("local_store", json!({ "message": warning }), &warning);
-    }
-    if store.url.scheme() == "memory" {
-        return Err(Failure::config(
-            "a memory:// store ends with this process; nothing was acquired. Use SQLite or a server",
-        ));
-    }
+    let store = target.resolve()?;
+    store.refuse_implicit("acquire")?;
+    store.refuse_memory()?;
     if let Some(warning) = name_warning(&args.name) {
         reporter.warn("odd_name", json!({ "message": warning }), &warning);
     }
@@ -152,7 +141,7 @@ impl Acquiring<'_> {
                 .await
         };
         let client = self.unless_interrupted(admission.repeat(&mut waited, connect)).await?;
-        let granted = self.unless_interrupted(self.granted(&client, waited)).await;
+        let granted = self.unless_interrupted(self.granted(&client, store, waited)).await;
         let Err(mut failure) = granted.and_then(|grant| self.hand_over(grant)) else {
             // A step of the clean-up would delay the exit, and a caller that is cancelled meanwhile loses the token.
             finish(&client.without_clean_up(), watchdog, CLEAN_UP_LIMIT).await;
@@ -172,7 +161,12 @@ impl Acquiring<'_> {
         Err(failure)
     }
 
-    async fn granted(&self, client: &LeaseClient, mut waited: Duration) -> Result<Detachable, Failure> {
+    async fn granted(
+        &self,
+        client: &LeaseClient,
+        store: &Store,
+        mut waited: Duration,
+    ) -> Result<Detachable, Failure> {
         let Acquiring { args, admission, .. } = self;
         client
             .refuse_detached()
@@ -185,7 +179,9 @@ impl Acquiring<'_> {
         }
         let prepare = async |_| {
             self.refuse_deadlock(client).await?;
-            args.recording.start(client, |history| Recorder::new(history, self.holder.label())).await
+            args.recording
+                .start(client, &store.url, |history| Recorder::new(history, self.holder.label()))
+                .await
         };
         let history = admission.repeat(&mut waited, prepare).await?;
         let settings = admission.limit_outages(Settings::new().holder(self.holder.clone()));

@@ -10,7 +10,7 @@ use leasehold::{
 use crate::context::admin::{admin, is_held_with, is_taken, unheld};
 use crate::context::connect::Target;
 use crate::context::history::Recording;
-use crate::context::timing::ask;
+use crate::context::timing::ask_store;
 use crate::context::values::{fingerprint, line, name, token};
 use crate::output::duration::{parse, show};
 use crate::output::exit::{Ending, Exit, Failure};
@@ -44,11 +44,12 @@ pub(crate) struct ForceReleaseArgs {
 
 pub(crate) fn run(target: Target<'_>, args: &ForceReleaseArgs) -> Result<Ending, Failure> {
     let (by, mut ending) = (args.by.clone().unwrap_or_else(who), None);
-    let in_time = ask(target, async |client| {
+    let store = target.resolve()?;
+    let in_time = ask_store(&store, target, async |client, _| {
         let mut ended = Vec::new();
         let ending = *ending.insert(force_release(client, args, by.clone(), &mut ended).await?);
         let ended = ended.iter().map(|holder| (&holder.lease, holder.mode, &holder.view));
-        args.recording.note_forced(client, ended, &by, &args.reason).await;
+        args.recording.note_forced(client, &store.url, ended, &by, &args.reason).await;
         Ok(ending)
     });
     // A slow history does not undo the release.

@@ -51,7 +51,7 @@ pub(crate) fn run(target: Target<'_>, args: &ReleaseArgs) -> Result<Ending, Fail
         let client = admission.repeat(&mut Duration::default(), connect).await?;
         // A history that cannot be written must not keep the name taken.
         let recorder = |history| Recorder::new(history, who()).ending_for_others();
-        let history = args.recording.start(&client, recorder).await.unwrap_or_else(|failure| {
+        let history = args.recording.start(&client, &store.url, recorder).await.unwrap_or_else(|failure| {
             let cause = failure.message.trim_end_matches("; nothing was acquired");
             reporter.warn("history", json!({}), cause);
             None

@@ -10,6 +10,7 @@ use leasehold::{
 };
 
 use crate::context::admin::unheld;
+use crate::context::config::Store;
 use crate::context::connect::{Target, with_client};
 use crate::context::history::Recording;
 use crate::context::marks::Marks;
@@ -53,18 +54,16 @@ pub(crate) struct RevokeArgs {
 
 pub(crate) fn run(target: Target<'_>, args: &RevokeArgs) -> Result<Ending, Failure> {
     let store = target.resolve()?;
-    with_client(&store, target, async |client, context| {
-        revoke(client, context, args, &Suggest::new(&store)).await
-    })
+    with_client(&store, target, async |client, context| revoke(client, context, args, &store).await)
 }
 
 async fn revoke(
     client: &LeaseClient,
     context: &BackendContext,
     args: &RevokeArgs,
-    suggest: &Suggest,
+    store: &Store,
 ) -> Result<Ending, Failure> {
-    let name = &args.name;
+    let (name, suggest) = (&args.name, &Suggest::new(store));
     let seen = client.holders(name).await?;
     let mut holders = seen.holders.clone();
     if let (Some(own), true) = (seen.lease(name), holders.is_empty()) {
@@ -125,7 +124,7 @@ async fn revoke(
             let Some(kept) = force(&pending, args).await? else { return released(&whom) };
             let ending = print(forced(&whom, learns_at, kept, &remaining, suggest));
             let ended = remaining.iter().map(|holder| (&holder.lease, holder.mode, &holder.view));
-            args.recording.note_forced(client, ended, &by, &args.reason).await;
+            args.recording.note_forced(client, &store.url, ended, &by, &args.reason).await;
             ending
         }
         standing => {

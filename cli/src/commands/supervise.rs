@@ -18,7 +18,7 @@ use leasehold::{BackendContext, Happening, LeaseClient, Notice, Rule, Supervisor
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::context::connect::Target;
+use crate::context::connect::{Target, with_client};
 use crate::context::history::Recording;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::format::StreamOutput;
@@ -43,11 +43,15 @@ pub(crate) struct SuperviseArgs {
 pub(crate) fn run(target: Target<'_>, args: &SuperviseArgs) -> Result<Ending, Failure> {
     let invalid = |why| Failure::config(format_args!("{}: {why}", args.rules.display()));
     let (rules, every) = read(&args.rules).map_err(invalid)?;
-    target.session(async |client, context| watch(client, context, rules, every, args).await)
+    let store = target.resolve()?;
+    with_client(&store, target, async |client, context| {
+        watch(client, &store.url, context, rules, every, args).await
+    })
 }
 
 async fn watch(
     client: &LeaseClient,
+    url: &leasehold::StoreUrl,
     context: &BackendContext,
     rules: Vec<Rule>,
     every: Duration,
@@ -72,7 +76,7 @@ async fn watch(
                 for notice in notices.iter().filter(|notice| matches!(notice.what, Happening::Forced { .. }))
                 {
                     let holder = (&notice.name, notice.mode, &notice.holder);
-                    Recording::default().note_forced(client, [holder], &by, &notice.what.detail()).await;
+                    Recording::default().note_forced(client, url, [holder], &by, &notice.what.detail()).await;
                 }
                 if !is_read {
                     return Ok(Exit::Ok.into());

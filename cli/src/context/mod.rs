@@ -3,6 +3,7 @@
 pub(crate) mod admin;
 pub(crate) mod admission;
 pub(crate) mod child;
+pub(crate) mod command_line;
 pub(crate) mod config;
 pub(crate) mod connect;
 pub(crate) mod history;

@@ -8,8 +8,13 @@ const BYTES_MAX: u64 = 1024 * 1024;
 
 /// The text of a file or pipe, without a byte order mark.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
+    read_open(File::open(path).map_err(|e| e.to_string())?)
+}
+
+/// As [`read`], for an open file.
+pub(crate) fn read_open(file: File) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let size = File::open(path).and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes));
+    let size = file.take(BYTES_MAX + 1).read_to_end(&mut bytes);
     if size.map_err(|e| e.to_string())? as u64 > BYTES_MAX {
         return Err("the file is too large: the limit is 1 MiB".to_owned());
     }
@@ -24,5 +29,22 @@ pub(crate) fn describe(error: &toml::de::Error, text: &str) -> String {
     let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or("");
     let line = before.matches('\n').count() + 1;
     let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
-    format!("line {line}, column {column}: {}", error.message())
+    let cause = pasting_mistake(text.lines().nth(line - 1).unwrap_or(""));
+    let cause = cause.map(|cause| format!(". {cause}")).unwrap_or_default();
+    format!(
+        "line {line}, column {column}: {}{cause}",
+        error.message().replace("u32", "a whole number without quotes")
+    )
+}
+
+/// What a line that was copied from a web page or a chat often has, and the parser's message does not name.
+fn pasting_mistake(line: &str) -> Option<String> {
+    if line.trim_start().starts_with("```") {
+        return Some("This line is a Markdown code fence: remove it".to_owned());
+    }
+    let space = line.chars().find(|c| c.is_whitespace() && !c.is_ascii())?;
+    Some(format!(
+        "This line has a no-break or other special space (U+{:04X}): replace it with a plain one",
+        u32::from(space)
+    ))
 }

@@ -6,6 +6,12 @@ pub(crate) fn name(text: &str) -> Result<LeaseName, String> {
     text.parse::<LeaseName>().map_err(|e| e.to_string())
 }
 
+pub(crate) fn name_to_acquire(text: &str) -> Result<LeaseName, String> {
+    let name = name(text)?;
+    name.refuse_for_acquire().map_err(|e| e.to_string())?;
+    Ok(name)
+}
+
 /// A name whose mark the command raises. Raising one of leasehold's own would stop a migration, or revocations.
 pub(crate) fn fenced_name(text: &str) -> Result<LeaseName, String> {
     if text.starts_with(LeaseName::RESERVED) {

@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use leasehold::{LeaseName, Lock, PeriodOffset, Schedule, Zone};
 use rustix::process::Signal;
 
-use crate::context::values::{key, name, per};
+use crate::context::values::{key, name_to_acquire, per};
 use crate::output::duration::{parse, parse_positive};
 use crate::output::exit;
 
@@ -195,7 +195,7 @@ pub(crate) struct RunArgs {
     pub(crate) json: bool,
 
     /// Lease name
-    #[arg(value_name = "NAME", value_parser = name)]
+    #[arg(value_name = "NAME", value_parser = name_to_acquire)]
     pub(crate) name: LeaseName,
 
     /// Command and arguments; options after its first word belong to the command

@@ -107,16 +107,11 @@ fn run_or_fail(
     let plan = StopPlan::new(args.ttl, args.max_hold, args.kill_after, args.signal, args.on_lost)?;
     elect::check(&args)?;
     let settings = acquire::settings(&args)?;
-    // With the weight of an error, since cron jobs run with -q.
-    let store =
-        crate::context::config::Surroundings::of_process().store_or_warn(target.store, |warning| {
-            reporter.say(
-                Weight::Error,
-                "local_store",
-                json!({ "message": warning }),
-                format_args!("warning: {warning}"),
-            );
-        })?;
+    let store = target.resolve()?;
+    if args.is_election {
+        store.refuse_implicit("elect")?;
+    }
+    store.refuse_memory()?;
     if let Some(warning) = crate::output::usage::name_warning(&args.name) {
         reporter.warn("odd_name", json!({ "message": warning }), &warning);
     }

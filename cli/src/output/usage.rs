@@ -77,19 +77,9 @@ pub(crate) fn report(error: &clap::Error) -> Ending {
 /// A warning for a legal lease name that is probably a pasting mistake.
 pub(crate) fn name_warning(name: &LeaseName) -> Option<String> {
     let text = name.as_str();
-    if text.starts_with(['–', '—', '−']) {
-        Some(format!(
+    text.starts_with(['–', '—', '−']).then(|| {
+        format!(
             "{text:?} starts with a typographic dash and is taken as the lease name; options start with '-'"
-        ))
-    } else if text.contains("://") && text.contains('@') {
-        // Not repeated: it may contain a password.
-        Some("the lease name looks like a URL with a login, and is stored as it is; a store is selected with --store".to_owned())
-    } else if text.trim() != text {
-        Some(format!(
-            "the lease name {text:?} has surrounding whitespace, so it does not exclude {:?}",
-            text.trim()
-        ))
-    } else {
-        None
-    }
+        )
+    })
 }

@@ -38,7 +38,7 @@ fn a_quorum_of_sql_stores_keeps_the_history_in_its_nodes() {
         bench.ran(&["--store", &quorum, "run", "--history", "auto", "--owner", "web-1", "j", "true"]).code,
         0
     );
-    assert!(!bench.exists("home/.local/state/leasehold/history-quorum.jsonl"));
+    assert!(!bench.exists("home/.local/state/leasehold"));
     let table = bench.ran(&["--store", &quorum, "history", "j"]).stdout;
     assert!(table.lines().count() == 2 && table.ends_with("web-1  released\n"), "{table}");
 }

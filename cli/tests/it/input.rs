@@ -8,29 +8,6 @@ use std::net::TcpStream;
 use crate::common::{Bench, SOON, finish};
 
 #[test]
-fn falling_back_to_the_local_file_warns_even_when_quiet() {
-    let bench = Bench::new();
-    let job = ["run", "-q", "j", "--", "true"];
-    let ran = finish(bench.program_without_store().args(job));
-    assert_eq!((ran.code, ran.stderr.as_str()), (0, ""), "nothing was configured");
-    for command in [&job[..], &["list"]] {
-        let ran = finish(bench.program().env("LEASEHOLD_STORE", "").args(command));
-        assert!(ran.code == 0 && ran.stderr.contains("warning: LEASEHOLD_STORE is empty"), "{ran:?}");
-        let ran = finish(bench.program_without_store().env("LEASEHOLD_CONFIG", "").args(command));
-        assert!(ran.code == 0 && ran.stderr.contains("warning: LEASEHOLD_CONFIG is empty"), "{ran:?}");
-    }
-    for text in ["", "[stores.prod]\nurl = \"memory://prod\""] {
-        std::fs::write(bench.path("leasehold.toml"), text).expect("written");
-        let ran = finish(bench.program_without_store().args(job));
-        assert!(ran.code == 0 && ran.stderr.contains("leasehold.toml sets no default store"), "{ran:?}");
-    }
-    let ran = finish(bench.program_without_store().args(["run", "--json", "j", "--", "true"]));
-    assert!(ran.stderr.lines().all(|line| line.starts_with('{')), "{ran:?}");
-    assert!(ran.stderr.contains("\"local_store\""), "{ran:?}");
-    assert_eq!(bench.ran(&job).stderr, "", "a store was chosen");
-}
-
-#[test]
 fn two_spellings_of_a_store_exclude_each_other() {
     let bench = Bench::new();
     let file = bench.path("leases.db");
@@ -150,7 +127,7 @@ fn common_mistakes_get_a_hint() {
         (&["explain", "nothing"], 64, "unknown topic \"nothing\". Give an exit code"),
         (&["run", "j", "echo hi"], 127, "use -c"),
         (&["run", "–n", "true"], 0, "typographic dash"),
-        (&["run", "-x", "j ", "true"], 0, "does not exclude \"j\""),
+        (&["run", "-x", "j ", "true"], 64, "remove the white space"),
         (&["run", "--min-hold", "5M", "j", "true"], 64, "ambiguous"),
         (&["supervise", "/dev/zero"], 78, "the limit is 1 MiB"),
     ] {
@@ -162,11 +139,29 @@ fn common_mistakes_get_a_hint() {
 #[test]
 fn the_config_flag_names_a_file_that_may_have_a_byte_order_mark() {
     let bench = Bench::new();
-    let text = "\u{feff}default = \"a\"\r\n[stores.a]\r\nurl = \"memory://chosen\"\r\n";
+    let text = "\u{feff}default = \"a\"\r\n[stores.a]\r\nurl = \"sqlite:chosen.db\"\r\n";
     std::fs::write(bench.path("other.toml"), text).expect("written");
     let job = ["--config", "other.toml", "run", "j", "--", "printenv", "LEASEHOLD_STORE"];
     let ran = finish(bench.program_without_store().args(job));
-    assert_eq!((ran.code, ran.stdout.trim()), (0, "memory://chosen"), "{ran:?}");
+    assert_eq!(
+        (ran.code, ran.stdout.trim()),
+        (0, &*format!("sqlite://{}", bench.path("chosen.db"))),
+        "{ran:?}"
+    );
+}
+
+#[test]
+fn a_pasted_file_is_refused_with_its_cause() {
+    let bench = Bench::new();
+    for (text, command, cause) in [
+        ("default =\u{a0}\"a\"", "list --config pasted", "special space (U+00A0)"),
+        ("```toml\ndefault = \"a\"\n```", "list --config pasted", "Markdown code fence"),
+        ("[[rule]]\nprefix = \"\"\ngrants_at_most = \"10\"", "supervise pasted", "number without quotes"),
+    ] {
+        std::fs::write(bench.path("pasted"), text).expect("written");
+        let ran = finish(bench.program_without_store().args(command.split(' ')));
+        assert!(ran.code == 78 && ran.stderr.contains(cause), "{text}: {ran:?}");
+    }
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod common;
 
 mod admin;
 mod children;
+mod choosing;
 mod codes;
 mod conformance;
 mod deadline;
@@ -16,6 +17,7 @@ mod holders;
 mod input;
 mod limits;
 mod modes;
+mod names;
 mod orphans;
 mod own_backend;
 mod periods;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_testkit::{Proc, Unprivileged, boot_now, eventually};
 
-use crate::common::{self, Bench, SOON, finish, finish_started};
+use crate::common::{Bench, SOON, finish, finish_started};
 
 #[test]
 fn a_wrong_store_is_a_matter_of_configuration_wherever_it_came_from() {
@@ -73,9 +73,9 @@ fn configuration_files_are_layered_and_checked() {
         format!("sqlite://{}", bench.path("project.db")),
         "absolute, for any directory"
     );
-    assert!(bench.exists("project.db") && !bench.exists("user.db"));
+    assert!(bench.exists("project.db") && !user.join("user.db").exists());
     assert_eq!(run(&["--store", "b"]).code, 0);
-    assert!(bench.exists("b.db"));
+    assert!(user.join("b.db").exists());
     let ran = run(&["--store", "bb"]);
     assert!(ran.code == 78 && ran.stderr.contains("did you mean \"b\"?"), "{ran:?}");
     for (text, says) in [
@@ -115,22 +115,6 @@ fn who_chooses_no_store_gets_a_file_of_their_own() {
         finish(bench.program_without_store().env("XDG_STATE_HOME", &state).args(["run", "j", "--", "true"]));
     assert_eq!(ran.code, 0, "{ran:?}");
     assert!(bench.exists("state dir/leasehold/leases.db"));
-}
-
-#[test]
-fn a_store_in_memory_serves_one_program() {
-    let bench = Bench::new();
-    let ran = bench.ran(&[
-        "--store",
-        "memory://x",
-        "run",
-        "j",
-        "--",
-        "sh",
-        "-c",
-        "echo $LEASEHOLD_BACKEND $LEASEHOLD_STORE",
-    ]);
-    assert_eq!((ran.code, ran.stdout.trim()), (0, "memory memory://x"), "{ran:?}");
 }
 
 #[test]
@@ -338,24 +322,4 @@ fn init_makes_what_other_commands_may_not() {
     assert!(refused.stderr.contains("leasehold init"), "{refused:?}");
     assert_eq!(bench.ran(&["--store", &url, "init"]).code, 0);
     assert_eq!(bench.ran(&["--store", &url, "run", "j", "--", "true"]).code, 0);
-}
-
-#[test]
-fn a_store_in_memory_says_that_it_excludes_no_other_program() {
-    let bench = Bench::new();
-    let ran = bench.ran(&["--store", "memory://m", "run", "j", "--", "true"]);
-    assert_eq!(ran.code, 0, "{ran:?}");
-    assert!(ran.stderr.contains("private to this process"), "{ran:?}");
-}
-
-/// The store ends with its process: so does the job, and the next process finds the name free long before the ttl.
-#[test]
-fn a_store_in_memory_and_its_holder_end_together() {
-    let bench = Bench::new();
-    let run = ["run", "--store", "memory://x", "-n", "--ttl", "1h", "j", "--", "sh", "-c"];
-    let mut holder = bench.start(&[&run[1..], &["echo up > up; exec sleep 600"]].concat());
-    bench.written("up");
-    assert!(holder.kill());
-    holder.wait_gone(common::SOON, "the job ends with its wrapper");
-    assert_eq!(bench.ran(&[&run[..], &["true"]].concat()).code, 0);
 }

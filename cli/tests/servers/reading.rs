@@ -20,14 +20,6 @@ fn the_default_store_is_named_and_not_created() {
         assert_eq!((bench.exists("home"), seen.stderr.contains("reads as empty")), (exists, !exists));
         assert_eq!(ran(&["run", "-q", "j", "--", "true"]).stderr, "");
     }
-    std::fs::write(bench.path("own.toml"), "[stores.prod]\nurl = \"memory://prod\"").expect("written");
-    for command in [&["run", "-q", "j", "--", "true"][..], &["list"]] {
-        let seen = ran(&[&["--config", "own.toml"], command].concat());
-        assert!(
-            seen.code == 0 && seen.stderr.contains("warning: own.toml sets no default store"),
-            "{seen:?}"
-        );
-    }
 }
 
 #[test]
@@ -39,13 +31,9 @@ fn the_steps_of_a_pipeline_name_the_default_store() {
         assert!(seen.code == 76 && seen.stderr.contains("default store, sqlite:///"), "{seen:?}");
         assert!(!bench.exists("home"), "{line}");
     }
-    let (warned, quiet) = (ran("acquire j --for 1h"), ran("acquire k --for 1h -q"));
-    assert!(
-        warned.code == 0 && warned.stderr.contains("only this user's jobs on this machine"),
-        "{warned:?}"
-    );
-    assert_eq!((quiet.code, quiet.stderr.as_str()), (0, ""));
-    assert_eq!(ran(&format!("release j --token {}", warned.stdout.trim())).code, 0);
+    let acquired = ran("--store local acquire j --for 1h");
+    assert_eq!((acquired.code, acquired.stderr.as_str()), (0, ""));
+    assert_eq!(ran(&format!("release j --token {}", acquired.stdout.trim())).code, 0);
 }
 
 #[test]

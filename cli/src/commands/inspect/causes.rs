@@ -51,8 +51,8 @@ impl Findings<'_> {
         match self.store {
             _ if self.is_store_from_flag => "from --store".to_owned(),
             Store { from_variable: true, .. } => format!("from {STORE_VAR}"),
-            Store { name: Some(_), .. } => "the default of the configuration".to_owned(),
-            _ => "this user's own file, because no store was chosen".to_owned(),
+            Store { is_implicit: true, .. } => "this user's own file, because no store was chosen".to_owned(),
+            _ => "the default of the configuration".to_owned(),
         }
     }
 
@@ -218,7 +218,7 @@ impl Findings<'_> {
             |text: &String| surroundings.store(Some(text)).is_ok_and(|other| other.url != self.store.url);
         let inspect = |suggest: Suggest| suggest.inspect(self.name).command;
         let mut steps = Vec::new();
-        if (surroundings.var)(STORE_VAR).is_some_and(|text| is_other(&text)) {
+        if surroundings.text(STORE_VAR).ok().flatten().is_some_and(|text| is_other(&text)) {
             steps.push(Next::new(
                 format!("To look in the store of {STORE_VAR}"),
                 inspect(Suggest::from_variable()),

@@ -25,7 +25,7 @@ impl Stores {
         let (from, to, id) = match args.from.clone().zip(args.to.clone()) {
             Some((from, to)) => (around.url_or_name(from, "--from")?, around.url_or_name(to, "--to")?, None),
             None => {
-                let url = around.store_or_warn(store, |_| {})?.url;
+                let url = around.store(store)?.url;
                 if url.scheme() != "migrate" {
                     return Err(Failure::usage(format_args!(
                         "{url} is not a migration URL. Give --from and --to to `plan` and `prepare`, and to later actions the URL that `prepare` printed, as --store"

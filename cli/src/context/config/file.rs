@@ -1,11 +1,15 @@
 //! The content of the configuration files.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use leasehold::did_you_mean;
+use rustix::fs::{Mode, OFlags};
 
-use super::{CONFIG_VAR, Surroundings};
+use super::Surroundings;
+use super::paths::ConfigFile;
+use super::trust::refuse_foreign;
 use crate::context::toml_file;
 use crate::output::excerpt::excerpt;
 use crate::output::exit::Failure;
@@ -21,26 +25,20 @@ pub(super) struct Config {
 
 impl Surroundings {
     pub(super) fn config(&self) -> Result<Config, Failure> {
-        if let Some(file) = (self.var)(CONFIG_VAR).filter(|file| !Path::new(file).exists()) {
-            return Err(Failure::config(format_args!(
-                "the configuration file {} (--config or {CONFIG_VAR}) does not exist",
-                redacted(&file)
-            )));
-        }
         let mut config = Config::default();
-        for file in self.files() {
-            let wrong = |e: &dyn std::fmt::Display| Failure::config(format_args!("{}: {e}", file.display()));
-            match std::fs::metadata(&file) {
-                Err(e) if e.kind() == std::io::ErrorKind::NotFound => continue,
-                // A directory on the way that may not be searched hides no file of ours.
-                Err(e) if e.kind() == std::io::ErrorKind::NotADirectory => continue,
-                Err(e) => return Err(wrong(&e)),
-                // Reading a pipe or a device may block for ever.
-                Ok(meta) if !meta.is_file() => return Err(wrong(&"it is not a regular file")),
-                Ok(_) => {}
+        for ConfigFile { path, is_trusted } in self.files()? {
+            let wrong = |e: &dyn std::fmt::Display| Failure::config(format_args!("{}: {e}", path.display()));
+            // Opening a pipe would otherwise block.
+            let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+            let file = File::from(rustix::fs::open(&path, flags, Mode::empty()).map_err(|e| wrong(&e))?);
+            if !file.metadata().is_ok_and(|meta| meta.is_file()) {
+                return Err(wrong(&"it is not a regular file"));
             }
-            let text = toml_file::read(&file).map_err(|e| wrong(&e))?;
-            config.take(&text, &file).map_err(|e| wrong(&e))?;
+            if !is_trusted {
+                refuse_foreign(&path, &file).map_err(|e| wrong(&e))?;
+            }
+            let text = toml_file::read_open(file).map_err(|e| wrong(&e))?;
+            config.take(&text, &path).map_err(|e| wrong(&e))?;
         }
         Ok(config)
     }
@@ -53,7 +51,7 @@ impl Surroundings {
             out.push_str(&rest[..start]);
             let end = rest[start..].find('}').ok_or("a ${ is not closed")? + start;
             let name = rest[start + 2..end].strip_prefix("env:").ok_or("only ${env:NAME} is known")?;
-            out.push_str(&(self.var)(name).ok_or_else(|| format!("the variable {name} is not set"))?);
+            out.push_str(&self.text(name)?.ok_or_else(|| format!("the variable {name} is not set"))?);
             rest = &rest[end + 1..];
         }
         out.push_str(rest);

@@ -6,54 +6,47 @@ use leasehold::StoreUrl;
 
 use super::file::{Config, suggestion};
 use super::paths::{could_make_dir, make_private_dir};
-use super::store::{canonical, migration_text, sqlite_url};
-use super::{STORE_PLACEHOLDER, STORE_VAR, Store, Surroundings, only_reads};
+use super::store::{canonical, migration_text, relative_to, sqlite_url};
+use super::{LOCAL, STORE_PLACEHOLDER, STORE_VAR, Store, Surroundings, only_reads};
 use crate::output::exit::Failure;
 use crate::output::report::write_line;
 
 impl Surroundings {
     /// Chooses the store. `flag` is what `--store` said.
     pub(crate) fn store(&self, flag: Option<&str>) -> Result<Store, Failure> {
-        self.store_or_warn(flag, |warning| write_line(&format!("leasehold: warning: {warning}")))
-    }
-
-    /// As [`Self::store`]. Calls `warn` if it falls back to the local file although another store seems intended.
-    pub(crate) fn store_or_warn(
-        &self,
-        flag: Option<&str>,
-        warn: impl FnOnce(&str),
-    ) -> Result<Store, Failure> {
-        let chosen = match flag {
-            Some(text) => Some((text.to_owned(), "--store".to_owned())),
-            None => (self.var)(STORE_VAR).map(|text| (text, STORE_VAR.to_owned())),
-        };
-        match chosen {
-            Some((text, origin)) => self.with_names_resolved(self.url_or_name(text, &origin)?),
-            // A default would be another store: its fence accepts any token, and it grants the name a second time.
-            None if ["LEASEHOLD_HELD", "LEASEHOLD_OVERRUN"].into_iter().find_map(self.var).is_some() => {
-                Err(Failure::config(
-                    "`leasehold run` started this command, but LEASEHOLD_STORE is not set, so its store is unknown. `leasehold run` does not pass on a --store URL that contains a password: put the URL into LEASEHOLD_STORE or a configuration file, or use password_file",
-                ))
-            }
-            None => {
-                let config = self.config()?;
-                match &config.default {
-                    Some((name, file)) => self.with_names_resolved(self.named(
-                        &config,
-                        name,
-                        &format!("default in {}", file.display()),
-                    )?),
-                    None => {
-                        let store = self.own_file()?;
-                        let cause = self.fallback_cause(&config);
-                        match &cause {
-                            Some(cause) => warn(&private_warning(cause, &store.url)),
-                            None if only_reads() => name_default(&store.url),
-                            None => {}
-                        }
-                        Ok(Store { is_implicit: cause.is_none(), ..store })
-                    }
+        if let Some(text) = flag {
+            return self.with_names_resolved(self.url_or_name(text.to_owned(), "--store")?);
+        }
+        let variable = self.text(STORE_VAR).map_err(|why| {
+            Failure::config(format_args!("{why}: set it to the store's URL or name, or unset it"))
+        })?;
+        if let Some(text) = variable {
+            return self.with_names_resolved(self.url_or_name(text, STORE_VAR)?);
+        }
+        // A default would be another store: its fence accepts any token, and it grants the name a second time.
+        let is_set = |name| (self.var)(name).is_some_and(|value| !value.is_empty());
+        if is_set("LEASEHOLD_HELD") || is_set("LEASEHOLD_OVERRUN") {
+            return Err(Failure::config(
+                "`leasehold run` started this command, but LEASEHOLD_STORE is not set, so its store is unknown. `leasehold run` does not pass on a --store URL that contains a password: put the URL into LEASEHOLD_STORE or a configuration file, or use password_file",
+            ));
+        }
+        let config = self.config()?;
+        match (&config.default, &config.last_file) {
+            (Some((name, file)), _) => self.with_names_resolved(self.named(
+                &config,
+                name,
+                &format!("default in {}", file.display()),
+            )?),
+            (None, Some(file)) => Err(Failure::config(format_args!(
+                "{} sets no default store: put `default = \"NAME\"` at its top, or give --store or {STORE_VAR}. The name {LOCAL:?} selects this user's own SQLite file",
+                file.display()
+            ))),
+            (None, None) => {
+                let store = self.own_file()?;
+                if only_reads() {
+                    name_default(&store.url);
                 }
+                Ok(Store { is_implicit: true, ..store })
             }
         }
     }
@@ -93,13 +86,6 @@ impl Surroundings {
         Ok(Store { name: store.name.or(with_names), from_variable: store.from_variable, ..resolved })
     }
 
-    fn fallback_cause(&self, config: &Config) -> Option<String> {
-        if let Some(name) = self.empty_var {
-            return Some(format!("{name} is empty"));
-        }
-        config.last_file.as_ref().map(|file| format!("{} sets no default store", file.display()))
-    }
-
     fn parse(&self, text: String, name: Option<String>, origin: &str) -> Result<Store, Failure> {
         let invalid = |e| Failure::config(format_args!("{origin}: {e}"));
         let (text, url) = canonical(&text).map_err(invalid)?;
@@ -107,14 +93,18 @@ impl Surroundings {
     }
 
     fn named(&self, config: &Config, name: &str, origin: &str) -> Result<Store, Failure> {
+        let from_variable = origin == STORE_VAR;
         let Some((url, file)) = config.stores.get(name) else {
+            if name == LOCAL {
+                return Ok(Store { from_variable, ..self.own_file()? });
+            }
             if ["SOURCE_URL", "TARGET_URL", STORE_PLACEHOLDER].contains(&name) {
                 return Err(Failure::config(format_args!(
                     "{origin}: replace the placeholder {name} with the store's URL or name"
                 )));
             }
             let known: Vec<&str> = config.stores.keys().map(String::as_str).collect();
-            let meant = suggestion(name, &known);
+            let meant = suggestion(name, &[&known[..], &[LOCAL]].concat());
             let there = match known.as_slice() {
                 [] => "no configuration file defines any".to_owned(),
                 known => format!("there are {}", known.join(", ")),
@@ -124,20 +114,22 @@ impl Surroundings {
                 "{origin}: no store has this name{meant}: {there}. A URL has a scheme and a colon, as sqlite:///var/lib/leases.db"
             )));
         };
-        let from_variable = origin == STORE_VAR;
         let origin = format!("stores.{name}.url in {}", file.display());
         let text = self.expand(url).map_err(|e| Failure::config(format_args!("{origin}: {e}")))?;
+        let text = relative_to(text, file.parent().unwrap_or(file));
         let store = self.parse(text, Some(name.to_owned()), &origin)?;
         Ok(Store { from_variable, ..store })
     }
 
-    /// The store of a user who chose none: a file under the state directory.
+    /// The user's own store: a file under the state directory.
     fn own_file(&self) -> Result<Store, Failure> {
         if !cfg!(feature = "sqlite") {
-            return Err(Failure::config("no store was chosen: give --store or set LEASEHOLD_STORE"));
+            return Err(Failure::config(
+                "this build has no SQLite for a local store: put a URL into --store or LEASEHOLD_STORE",
+            ));
         }
         let state = self.dir("XDG_STATE_HOME", ".local/state").ok_or_else(|| {
-            Failure::config("no store was chosen, and there is no home directory to keep one in (HOME is not set, and the user has no entry in passwd): give --store or set LEASEHOLD_STORE")
+            Failure::config("there is no home directory to keep a local store in (HOME is not set, and the user has no entry in passwd): put a URL into --store or LEASEHOLD_STORE")
         })?;
         let dir = state.join("leasehold");
         let made = if only_reads() { could_make_dir(&dir) } else { make_private_dir(&dir) };
@@ -146,13 +138,6 @@ impl Surroundings {
         })?;
         self.parse(sqlite_url(&dir.join("leases.db")), None, "the default store")
     }
-}
-
-/// What it means that the default store at `url` is used.
-pub(crate) fn private_warning(cause: &str, url: &StoreUrl) -> String {
-    format!(
-        "{cause}, so leases are kept in {url} and exclude only this user's jobs on this machine. Choose a store with --store, {STORE_VAR} or `default = \"NAME\"` in the configuration"
-    )
 }
 
 /// Under sudo or cron, "nobody holds it" could otherwise pass for an answer about the fleet's store.

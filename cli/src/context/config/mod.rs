@@ -8,28 +8,33 @@
 //! ```
 //!
 //! Files are read in this order, and a later one wins key by key: `/etc/leasehold/config.toml`,
-//! `$XDG_CONFIG_HOME/leasehold/config.toml`, `./leasehold.toml`. `${env:NAME}` in a URL is replaced
-//! by that variable, so that a file needs no secret in it. An unknown key is an error: a typing
-//! error in a safety tool must not be ignored.
+//! `$XDG_CONFIG_HOME/leasehold/config.toml`, and the nearest `leasehold.toml` in or above the working
+//! directory. `${env:NAME}` in a URL is replaced by that variable, so that a file needs no secret in it.
+//!
+//! Two stores grant the same name twice, so whatever looks like a failed attempt to choose one is an error: an empty
+//! variable, an unknown key, a missing `default`.
 
 mod file;
 mod lookup;
 mod paths;
 mod store;
+mod trust;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
-pub(crate) use lookup::private_warning;
 pub(crate) use paths::project_file_for_job;
 pub(crate) use store::Store;
 
 /// The variable that names the store.
 pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
-/// The variable that names a file to read instead of `./leasehold.toml`.
+/// The variable that names a file to read instead of `leasehold.toml`.
 pub(crate) const CONFIG_VAR: &str = "LEASEHOLD_CONFIG";
 /// Stands for a URL with a secret in a suggested command.
 pub(crate) const STORE_PLACEHOLDER: &str = "STORE_URL";
+/// The name of the user's own SQLite file, unless a configuration file defines it.
+const LOCAL: &str = "local";
 const SYSTEM_FILE: &str = "/etc/leasehold/config.toml";
 
 /// The value of `--config`, which overrides [`CONFIG_VAR`].
@@ -44,29 +49,34 @@ pub(crate) fn only_reads() -> bool {
 
 /// Where to look: everything from outside, so that tests need no environment.
 pub(crate) struct Surroundings {
-    pub(crate) var: fn(&str) -> Option<String>,
-    /// A variable that would choose the store is set but empty; `var` reports that as unset.
-    pub(crate) empty_var: Option<&'static str>,
-    pub(crate) system_file: PathBuf,
-    pub(crate) directory: PathBuf,
+    var: fn(&str) -> Option<OsString>,
+    system_file: PathBuf,
+    /// The working directory.
+    directory: std::io::Result<PathBuf>,
     /// The user's home.
-    pub(crate) home: Option<PathBuf>,
+    home: Option<PathBuf>,
 }
 
 impl Surroundings {
     pub(crate) fn of_process() -> Self {
         Surroundings {
             var: |name| match CONFIG_FLAG.get() {
-                Some(file) if name == CONFIG_VAR => Some(file.clone()),
-                _ => std::env::var(name).ok().filter(|value| !value.is_empty()),
+                Some(file) if name == CONFIG_VAR => Some(file.into()),
+                _ => std::env::var_os(name),
             },
-            empty_var: [STORE_VAR, CONFIG_VAR]
-                .into_iter()
-                .find(|name| std::env::var_os(name).is_some_and(|value| value.is_empty())),
             system_file: PathBuf::from(SYSTEM_FILE),
-            directory: PathBuf::new(),
+            directory: std::env::current_dir(),
             // HOME, or the user's entry in passwd where that is not set, as git and ssh do: system services have none.
             home: std::env::home_dir(),
+        }
+    }
+
+    /// The value of a variable, if it is set. The error never contains the value.
+    pub(crate) fn text(&self, name: &str) -> Result<Option<String>, String> {
+        match (self.var)(name).map(OsString::into_string).transpose() {
+            Ok(Some(text)) if text.trim().is_empty() => Err(format!("{name} is empty")),
+            Ok(text) => Ok(text),
+            Err(_) => Err(format!("{name} is not valid UTF-8")),
         }
     }
 }
@@ -81,17 +91,11 @@ mod tests {
     use super::file::Config;
     use super::*;
 
-    fn surroundings(dir: &Path, var: fn(&str) -> Option<String>) -> Surroundings {
-        Surroundings {
-            var,
-            empty_var: None,
-            system_file: dir.join("system.toml"),
-            directory: dir.to_owned(),
-            home: None,
-        }
+    fn surroundings(dir: &Path, var: fn(&str) -> Option<OsString>) -> Surroundings {
+        Surroundings { var, system_file: dir.join("system.toml"), directory: Ok(dir.to_owned()), home: None }
     }
 
-    fn none(_: &str) -> Option<String> {
+    fn none(_: &str) -> Option<OsString> {
         None
     }
 
@@ -129,8 +133,22 @@ mod tests {
         assert!(!secret.message.contains("hunter2"), "{}", secret.message);
         let libpq = here.store(Some("host=h user=u dbname=d")).expect("converted");
         assert_eq!(libpq.for_job().as_deref(), Some("postgres://u@h/d"));
-        let from_env = surroundings(dir.path(), |var| (var == STORE_VAR).then(|| "b".to_owned()));
+        let from_env = surroundings(dir.path(), |var| (var == STORE_VAR).then(|| "b".into()));
         assert_eq!(from_env.store(None).expect("there").name.as_deref(), Some("b"));
+    }
+
+    #[cfg(feature = "redis")]
+    #[test]
+    fn relative_paths_start_at_the_file_that_has_them() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let text = "[stores.a]\nurl = \"redis://:p%2B@h?password_file=pw&tls_ca=system\"\n[stores.m]\nurl = \"migrate:?from=sqlite:x.db&to=a\"";
+        std::fs::write(dir.path().join("leasehold.toml"), text).expect("written");
+        let below = surroundings(&dir.path().join("src/deep"), none);
+        let url = below.store(Some("a")).expect("found").url;
+        assert_eq!(url.param("password_file").map(Path::new), Some(&*dir.path().join("pw")));
+        assert_eq!(url.param("tls_ca"), Some("system"));
+        let both = MigrationUrl::of(&below.store(Some("m")).expect("found").url).expect("resolved");
+        assert_eq!((both.from.file_path().expect("a file"), both.to), (dir.path().join("x.db"), url));
     }
 
     #[test]
@@ -138,7 +156,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let text = "[stores.a]\nurl = \"redis://u:${env:PW}@h\"\n[stores.b]\nurl = \"redis://${env:NOT}\"\n[stores.c]\nurl = \"x:${file:y}\"";
         std::fs::write(dir.path().join("leasehold.toml"), text).expect("written");
-        let here = surroundings(dir.path(), |var| (var == "PW").then(|| "hunter2".to_owned()));
+        let here = surroundings(dir.path(), |var| (var == "PW").then(|| "hunter2".into()));
         let store = here.store(Some("a")).expect("there");
         assert_eq!(store.text, "redis://u:hunter2@h");
         assert_eq!(store.for_job().as_deref(), Some("a"));
@@ -151,7 +169,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let text = "[stores.old]\nurl = \"redis://:${env:PW}@h?db=1&namespace=a\"\n[stores.own]\nurl = \"migrate:?from=own&to=old\"";
         std::fs::write(dir.path().join("leasehold.toml"), text).expect("written");
-        let here = surroundings(dir.path(), |var| (var == "PW").then(|| "p%2541".to_owned()));
+        let here = surroundings(dir.path(), |var| (var == "PW").then(|| "p%2541".into()));
         for text in ["migrate:?from=old&to=etcd://e", "migrate:?id=0123456789abcdef&from=old&to=etcd://e"] {
             let store = here.store(Some(text)).expect(text);
             assert_eq!(store.url.param("from"), Some("redis://:p%2541@h?db=1&namespace=a"));

@@ -1,12 +1,14 @@
 //! The chosen store, and the forms of its URL for connecting, for jobs and for messages.
 
 use std::ffi::OsStr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use leasehold::{MigrationUrl, StoreUrl, UrlError};
 
-use super::{CONFIG_VAR, STORE_VAR, project_file_for_job};
+use super::paths::last_file_for_job;
+use super::{CONFIG_VAR, LOCAL, STORE_VAR};
+use crate::output::exit::Failure;
 
 /// URL parameters that name a file, where no descriptor explains them.
 const FILE_PARAMS: &[&str] = &[
@@ -37,16 +39,36 @@ pub(crate) struct Store {
     pub(crate) name: Option<String>,
     /// `LEASEHOLD_STORE` chose it: a job inherits the choice.
     pub(crate) from_variable: bool,
-    /// Nothing chose it, and no warning has said so: it is this user's own file.
+    /// Nothing chose it: it is this user's own file.
     pub(crate) is_implicit: bool,
 }
 
 impl Store {
+    /// Refuses a store that nobody chose, for a `command` whose purpose is to coordinate several machines.
+    pub(crate) fn refuse_implicit(&self, command: &str) -> Result<(), Failure> {
+        if !self.is_implicit {
+            return Ok(());
+        }
+        Err(Failure::config(format_args!(
+            "`leasehold {command}` needs a store that all contenders share, and none was chosen; nothing was acquired. Give --store or {STORE_VAR} its URL, or use `--store {LOCAL}` if all contenders are this user's processes on this machine"
+        )))
+    }
+
+    /// Refuses a store that would grant a name to every process that asks.
+    pub(crate) fn refuse_memory(&self) -> Result<(), Failure> {
+        if !is_in_memory(&self.url) {
+            return Ok(());
+        }
+        Err(Failure::config(format_args!(
+            "a memory:// store is private to this process, so it excludes nobody; nothing was acquired. Use a server, or `--store {LOCAL}` for this user's processes on this machine"
+        )))
+    }
+
     /// The variables to set or unset so that a child process finds this store, or none.
     pub(crate) fn variables(&self) -> Vec<(&'static str, Option<String>)> {
         let mut environment = Vec::new();
         if self.name.is_some() && self.for_job() == self.name {
-            environment.push((CONFIG_VAR, project_file_for_job()));
+            environment.push((CONFIG_VAR, last_file_for_job()));
         }
         match self.for_job() {
             Some(store) => environment.push((STORE_VAR, Some(store))),
@@ -144,31 +166,49 @@ pub(super) fn canonical(text: &str) -> Result<(String, StoreUrl), UrlError> {
 
 /// The same URL, independent of the working directory.
 fn with_absolute_paths(text: &str) -> Option<String> {
+    with_paths_under(text, &std::env::current_dir().unwrap_or_default())
+}
+
+/// The URL of a configuration file in `dir`. One that is invalid or has no relative path stays as it was written.
+pub(super) fn relative_to(text: String, dir: &Path) -> String {
+    let moved = with_paths_under(&text, dir);
+    moved.filter(|moved| Some(moved) != with_paths_under(&text, Path::new("")).as_ref()).unwrap_or(text)
+}
+
+/// The same URL, with its relative paths starting at `dir`.
+fn with_paths_under(text: &str, dir: &Path) -> Option<String> {
+    let under = |path: &Path| encoded(dir.join(path).components().collect::<PathBuf>().as_os_str());
     let (text, url) = canonical(text).ok()?;
     let mut out = match url.scheme() {
         "migrate" => {
-            let [from, to] = ["from", "to"].map(|key| with_absolute_paths(url.param(key)?));
+            let [from, to] = ["from", "to"].map(|key| match url.param(key)? {
+                name if !name.contains([':', '=']) => Some(name.to_owned()),
+                inner => with_paths_under(inner, dir),
+            });
             return Some(migration_text(&url, &from?, &to?));
         }
-        scheme if url.names_file() => {
-            format!("{scheme}://{}", encoded(std::path::absolute(url.file_path().ok()?).ok()?.as_os_str()))
-        }
+        scheme if url.names_file() => format!("{scheme}://{}", under(&url.file_path().ok()?)),
         _ => text.split('?').next()?.to_owned(),
     };
     let described = |name: &str| url.descriptor()?.parameter(name);
     let is_path = |name: &str| described(name).map_or_else(|| FILE_PARAMS.contains(&name), |it| it.is_path);
     for (i, (name, value)) in url.params().iter().enumerate() {
         let value = match name.as_str() {
-            "node" => encoded(with_absolute_paths(value)?.as_ref()),
+            "node" => encoded(with_paths_under(value, dir)?.as_ref()),
             // Not every value is a file: `sslrootcert=system`.
-            name if is_path(name) && Path::new(value).exists() => {
-                encoded(std::path::absolute(value).ok()?.as_os_str())
-            }
+            name if is_path(name) && !matches!(value.as_str(), "" | "system") => under(Path::new(value)),
             _ => encoded(value.as_ref()),
         };
         out += &format!("{}{name}={value}", if i == 0 { '?' } else { '&' });
     }
     Some(out)
+}
+
+/// Whether the store, or one of those that it consists of, exists only in this process.
+fn is_in_memory(url: &StoreUrl) -> bool {
+    let mut inner = url.params().iter().filter(|(name, _)| matches!(name.as_str(), "node" | "from" | "to"));
+    url.scheme().split('+').next() == Some("memory")
+        || inner.any(|(_, text)| canonical(text).is_ok_and(|(_, url)| is_in_memory(&url)))
 }
 
 /// The URL of a file. A path that is no UTF-8 cannot be named by a URL that passes through the environment, and gives a

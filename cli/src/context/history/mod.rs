@@ -3,6 +3,7 @@
 //! `leasehold run --history auto|FILE` writes it, `leasehold history` lists and `leasehold timeline` draws it. The variable
 //! `LEASEHOLD_HISTORY` names the place for all of them, and for the commands of a job: their refusals belong to it.
 
+mod local;
 mod open;
 mod place;
 
@@ -10,10 +11,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use leasehold::history::{AuditRecord, EndedBy, History, Recorder, read_matching, read_store};
-use leasehold::{HoldMode, HolderView, LeaseClient, LeaseName};
+use leasehold::{HoldMode, HolderView, LeaseClient, LeaseName, StoreUrl};
 
-use crate::context::connect::Target;
+use crate::context::connect::{Target, with_client};
 use crate::context::marks::Marks;
+use crate::context::outage::briefly;
 use crate::output::exit::{Exit, Failure};
 use crate::output::report::write_line;
 
@@ -32,10 +34,11 @@ impl Recording {
     pub(crate) async fn start(
         &self,
         client: &LeaseClient,
+        url: &StoreUrl,
         recorder: impl FnOnce(History) -> Recorder,
     ) -> Result<Option<History>, Failure> {
         let Some(place) = Place::chosen(self.history.as_deref()) else { return Ok(None) };
-        let history = place.open(client).await?;
+        let history = place.open(client, url).await?;
         recorder(history.clone()).install().map_err(|e| Failure::new(Exit::Internal, e))?;
         Ok(Some(history))
     }
@@ -49,6 +52,7 @@ impl Recording {
     pub(crate) async fn note_forced<'a>(
         &self,
         client: &LeaseClient,
+        url: &StoreUrl,
         holders: impl IntoIterator<Item = (&'a LeaseName, HoldMode, &'a HolderView)>,
         by: &str,
         reason: &str,
@@ -63,7 +67,7 @@ impl Recording {
         }
         let recording = async {
             let history =
-                place.unwrap_or(Place::Auto).open(client).await.map_err(|failure| failure.message)?;
+                place.unwrap_or(Place::Auto).open(client, url).await.map_err(|failure| failure.message)?;
             for (lease, mode, view) in holders {
                 let name = if mode == HoldMode::Shared { lease.given() } else { lease.clone() };
                 history.ended_by(&name, &view.fingerprint, "revoked", EndedBy::new(by, Some(reason)));
@@ -103,9 +107,13 @@ impl Files {
         for place in places {
             records.extend(match place {
                 Place::File(file) => of_file(&file, wanted)?,
-                Place::Auto => crate::context::timing::read(target, async |client| {
-                    of_store(client, prefix, wanted).await
-                })?,
+                Place::Auto => {
+                    let store = target.resolve()?;
+                    with_client(&store, target, async |client, _| {
+                        let read = async || of_store(client, &store.url, prefix, wanted).await;
+                        briefly(client.operation_timeout(), read).await
+                    })?
+                }
             });
         }
         records.retain(|record| wanted(&record.lease));
@@ -122,21 +130,25 @@ fn of_file(file: &Path, wanted: impl Fn(&LeaseName) -> bool) -> Result<Vec<Audit
 
 async fn of_store(
     client: &LeaseClient,
+    url: &StoreUrl,
     prefix: &str,
     wanted: impl Fn(&LeaseName) -> bool,
 ) -> Result<Vec<AuditRecord>, Failure> {
     let found = read_store(client, prefix).await?;
-    let records = match found {
-        Some(found) => {
-            let mut records = readable("the store's history", found);
-            // Earlier versions kept the history of a quorum or a migration there.
-            if let Some(file) = place::local_file(client).ok().filter(|file| file.exists()) {
-                records.extend(of_file(&file, wanted)?);
-            }
-            records
-        }
-        None => of_file(&place::local_file(client)?, wanted)?,
-    };
+    let mut records = found.map(|found| readable("the store's history", found)).unwrap_or_default();
+    // A store with a table has a file too if it was the target of a migration.
+    for file in local::own_files(url) {
+        records.extend(of_file(&file, &wanted)?);
+    }
+    if let Some(file) = local::file_of_kind(client)
+        && let older @ [_, ..] = &of_file(&file, &wanted)?[..]
+    {
+        records.extend_from_slice(older);
+        write_line(&format!(
+            "leasehold: some records are from {}, which earlier releases wrote for all stores of this kind. Move that file to leave them out",
+            file.display()
+        ));
+    }
     if records.is_empty() {
         write_line(&format!(
             "leasehold: nothing is recorded. Runs record with --history auto, or {HISTORY_VAR}=auto"

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use leasehold::history::History;
-use leasehold::{LeaseClient, LeaseName, Stale};
+use leasehold::{LeaseClient, LeaseName, Stale, StoreUrl};
 
+use super::local::own_file;
 use crate::context::config::Surroundings;
-use crate::context::connect::Target;
+use crate::context::connect::{Target, with_client};
 use crate::output::exit::Failure;
 
 /// The variable that names the place.
@@ -20,7 +21,7 @@ pub(crate) const FLUSH_LIMIT: Duration = Duration::from_secs(5);
 /// Where the audit trail is kept.
 #[derive(Clone, Debug)]
 pub(crate) enum Place {
-    /// In the store's own table, or in its [`local_file`] if it has none.
+    /// In the store's own table, or in its [`own_file`] if it has none.
     Auto,
     File(PathBuf),
 }
@@ -51,14 +52,14 @@ impl Place {
     }
 
     /// Opens it for writing. Later failures cost records, never the lease.
-    pub(crate) async fn open(self, client: &LeaseClient) -> Result<History, Failure> {
+    pub(crate) async fn open(self, client: &LeaseClient, url: &StoreUrl) -> Result<History, Failure> {
         let path = match self {
             Place::File(path) => path,
             Place::Auto => match History::in_store(client).await {
                 Ok(Some(history)) => return Ok(history),
                 Ok(None) => {
                     Surroundings::of_process().make_history_dir()?;
-                    local_file(client)?
+                    own_file(url)?
                 }
                 Err(e) => {
                     let message = format!("the store's history cannot be written: {e}; nothing was acquired");
@@ -73,12 +74,6 @@ impl Place {
     }
 }
 
-/// The file for stores of this kind, which have no table.
-pub(super) fn local_file(client: &LeaseClient) -> Result<PathBuf, Failure> {
-    let kind = client.backend().facets().serving.map_or(client.profile(), |store| store.profile()).name;
-    Ok(Surroundings::of_process().history_dir()?.join(format!("history-{kind}.jsonl")))
-}
-
 /// Records that a resource refused a write, where there is a history. The token is that of the job around this process,
 /// or else of the lease `guarded`.
 pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
@@ -89,8 +84,9 @@ pub(crate) fn refused(guarded: &LeaseName, stale: &Stale, site: &str) {
     // The store of the job's lease, not `--store`: that one names the resource.
     let in_store = || {
         let target = Target { store: None, op_timeout: FLUSH_LIMIT, is_timeout_given: false };
-        let recorded = target.session(async |client, _| {
-            let history = Place::Auto.open(client).await?;
+        let store = target.resolve().map_err(Failure::report)?;
+        let recorded = with_client(&store, target, async |client, _| {
+            let history = Place::Auto.open(client, &store.url).await?;
             history.refused(name, stale, site);
             history.flush(FLUSH_LIMIT).await;
             Ok(())

@@ -125,8 +125,7 @@ struct Front {
 
 impl Front {
     fn start(argv: &[OsString]) -> std::io::Result<Self> {
-        let words: Vec<OsString> = std::env::args_os().skip(1).collect();
-        let words = pack(&words)?;
+        let words = pack(&crate::context::command_line::WORDS[1..])?;
         let caller = Caller::look();
         let parent = getppid().map_or(0, Pid::as_raw_pid);
         let (ours, theirs) =

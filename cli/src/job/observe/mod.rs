@@ -41,10 +41,15 @@ impl Observers {
     }
 
     /// Before the acquire.
-    pub(super) async fn subscribe(&self, args: &RunArgs, client: &LeaseClient) -> Result<(), Failure> {
+    pub(super) async fn subscribe(
+        &self,
+        args: &RunArgs,
+        client: &LeaseClient,
+        url: &leasehold::StoreUrl,
+    ) -> Result<(), Failure> {
         let recorder = match Place::chosen(args.history.as_deref()) {
             Some(place) => {
-                let history = place.open(client).await?;
+                let history = place.open(client, url).await?;
                 let by = args.owner.clone().unwrap_or_else(crate::output::show::who);
                 Some(Recorder::new(self.history.get_or_init(|| history).clone(), by))
             }

@@ -76,11 +76,7 @@ impl Wrapper<'_> {
     }
 
     /// Refuses what this store cannot do, before it is asked for anything.
-    pub(super) fn refuse_what_the_store_cannot_do(
-        &self,
-        client: &LeaseClient,
-        store: &Store,
-    ) -> Result<(), Failure> {
+    pub(super) fn refuse_what_the_store_cannot_do(&self, client: &LeaseClient) -> Result<(), Failure> {
         client
             .refuse_ttl(self.args.ttl)
             .map_err(|e| Failure::usage(format_args!("--ttl: {}", e.message())))?;
@@ -94,13 +90,6 @@ impl Wrapper<'_> {
                  was started",
                 client.profile().name
             )));
-        }
-        if store.url.scheme() == "memory" {
-            self.reporter.warn(
-                "warning",
-                json!({ "lease": self.args.name.as_str(), "message": "memory excludes no other program" }),
-                "a memory:// store is private to this process: it excludes no other program",
-            );
         }
         Ok(())
     }

@@ -89,10 +89,12 @@ impl Wrapper<'_> {
             .when_admitted(&mut waited, async |waited| self.connect(store, watchdog, waited).await)
             .await?;
         let running = async {
-            self.refuse_what_the_store_cannot_do(&client, store)
+            self.refuse_what_the_store_cannot_do(&client)
                 .map_err(|failure| self.with_server_limit(failure, &client))?;
-            self.when_admitted(&mut waited, async |_| self.observers.subscribe(self.args, &client).await)
-                .await?;
+            self.when_admitted(&mut waited, async |_| {
+                self.observers.subscribe(self.args, &client, &store.url).await
+            })
+            .await?;
             self.fix_period(&client, started)?;
             let lease = self.checked_lease(&client, watchdog, &settings, waited).await?;
             // The grant is on record before the command starts, in case this process is killed.
