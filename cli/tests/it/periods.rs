@@ -256,6 +256,25 @@ fn a_period_does_not_skip_the_steps_of_another() {
 }
 
 #[test]
+fn a_period_of_a_duration_does_not_skip_the_steps_of_another() {
+    let bench = Bench::new();
+    let job = "$0 step j export -- echo exported; test -e fixed";
+    let run = |options: &str| {
+        bench.ran(&[&["run"][..], &words(options), &["j", "sh", "-ec", job, LEASEHOLD]].concat())
+    };
+    // A run takes longer than a millisecond, so each has a period of its own.
+    let periodic = "--once-per 1ms --steps close";
+    assert_eq!(run(periodic).stdout, "exported\n");
+    std::fs::write(bench.path("fixed"), "").expect("written");
+    let next = run(periodic);
+    assert!(next.code == 78 && next.stdout.is_empty(), "{next:?}");
+    let unfinished = next.stderr.split('"').find(|part| part.starts_with("close@")).expect("its name");
+    let resumed = run(&format!("--steps {unfinished}"));
+    assert!(resumed.code == 0 && resumed.stdout.is_empty(), "{resumed:?}");
+    assert_eq!(run(periodic).stdout, "exported\n");
+}
+
+#[test]
 fn contradictory_options_are_usage_errors() {
     let bench = Bench::new();
     for (line, cause) in [

@@ -1,16 +1,15 @@
 //! `run --steps`: the job's log before the command.
 
-use leasehold::{Lease, LeaseClient, Schedule};
+use leasehold::{Lease, LeaseClient};
 
 use super::Wrapper;
 use crate::output::exit::Failure;
 
 impl Wrapper<'_> {
-    /// The job that owns the log. It includes a calendar period or a key, so that no period skips another's steps. A
-    /// duration shares its log with earlier releases.
+    /// The job that owns the log. It includes the period or key, so that no period skips another's steps.
     pub(super) fn steps_job(&self) -> Option<String> {
         let job = self.args.steps.as_ref()?;
-        Some(match self.period().filter(|period| !matches!(period.schedule, Schedule::Every(_))) {
+        Some(match self.period() {
             Some(period) => format!("{job}@{}", period.label),
             None => job.clone(),
         })
