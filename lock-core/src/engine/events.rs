@@ -125,10 +125,6 @@ pub(crate) fn term_ended(backend: &'static str, name: &LeaseName, token: Token, 
     }
 }
 
-pub(crate) fn option_discarded(backend: &'static str, option: &'static str) {
-    warn!(target: CLIENT, backend, option, detail = "`settings` replaces earlier options: call it first", "option discarded");
-}
-
 /// What became of one renewal, kept until its deadline has moved.
 pub(crate) enum RenewalOutcome {
     Done,

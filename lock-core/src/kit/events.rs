@@ -15,7 +15,6 @@
 //! | `leasehold::client` | WARN | `waiting for a write` | `write`, a [word](crate::WriteKind::word), `waited_ms` and the last `error`: a flush or a shutdown has waited for 3 s; no `token` or `owner` |
 //! | `leasehold::client` | WARN | `write not finished` | as above: a shutdown has given it up |
 //! | `leasehold::client` | WARN, or INFO if the leader resigned | `term ended` | `cause`, a word, and `detail`, a sentence; from `Election::run`, no `owner` |
-//! | `leasehold::client` | WARN | `option discarded` | `option`, which `Lock::settings` has reset, and `detail`; no `lease`, `token` or `owner` |
 //! | `leasehold::client` | WARN | `doubtful period` | `detail`: a [`PeriodWarning`](crate::PeriodWarning); no `token`, `owner` or `backend` |
 //! | `leasehold::client` | DEBUG | `clean-up step failed` | `error`: unused records stay until a later step; no `lease`, `token` or `owner` |
 //! | `leasehold::backend` | INFO | `reconnected` | `what`: which connection was re-established; no `lease`, `token` or `owner` |

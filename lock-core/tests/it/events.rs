@@ -363,16 +363,3 @@ async fn the_end_of_a_term_and_each_failed_renewal_are_logged_with_their_cause()
         ("at_risk", &failed.fields["token"])
     );
 }
-
-#[test]
-fn settings_warn_of_each_limit_that_they_discard() {
-    leasehold_testkit::own_process!();
-    let (collector, time) = (collector(), Duration::from_secs(5));
-    let lock = World::new().client.lock("n").settings(Settings::new());
-    let lock = lock.ttl(time).max_hold(time).min_hold(time).lock_delay(time).progress_every(time);
-    drop(lock.settings(Settings::new().ttl(time * 2)));
-    let told = collector.told.lock().expect("no panic");
-    let warned = told.iter().filter(|told| told.level == Level::WARN && told.message() == "option discarded");
-    let options: Vec<_> = warned.map(|told| &told.fields["option"]).collect();
-    assert_eq!(options, ["max_hold", "min_hold", "lock_delay", "progress_every"]);
-}

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use leasehold_core::testing::{Call, TestStore, Trouble};
 use leasehold_core::{
-    Clock, Error, ForceRelease, InvalidLock, Lease, LeaseClient, LeaseName, Settings, Token, Wait,
+    Clock, EndReason, Error, ForceRelease, InvalidLock, Lease, LeaseClient, LeaseName, LeaseState, Settings,
+    Token, Wait,
 };
 
 use crate::support::{PATIENCE, both_ways, exclusive_only, manual, name};
@@ -391,6 +392,34 @@ async fn a_downgrade_keeps_the_hold_limit_and_cancels_the_writers_tasks() -> Res
         lease.complete().await?;
         assert_eq!(taken(&client).await, [""; 0]);
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn settings_keep_the_earlier_options_of_the_builder() -> Result<(), Error> {
+    let store = manual();
+    let client = store.client();
+    let lock = |name: &str| client.lock(name).settings(Settings::new().stop_margin(S));
+    let later = Settings::new().outage_limit(HOUR);
+
+    let lease = lock("a").ttl(S * 10).max_hold(HOUR).settings(later.clone()).acquire().await?;
+    let limit = lease.limit().map(|(_, reason)| reason);
+    assert_eq!((lease.ttl(), limit), (S * 10, Some(EndReason::MaxHold)));
+    assert_eq!(lease.stop_margin(), Duration::ZERO, "earlier settings are replaced");
+
+    lock("c").min_hold(S * 20).settings(later.clone()).acquire().await?.complete().await?;
+    assert!(client.inspect(&name("c")).await?.free_in.is_some(), "min_hold keeps the name");
+    let _delayed = lock("d").lock_delay(S * 20).settings(later.clone()).acquire().await?;
+    let free_in = client.inspect(&name("d")).await?.free_in;
+    assert!(free_in > Some(Settings::TTL + S * 10), "{free_in:?}");
+
+    let overridden = lock("e").ttl(S * 10).settings(Settings::new().ttl(S * 20));
+    assert_eq!(overridden.run(async |lease| lease.ttl()).await?, S * 20);
+    assert_eq!(overridden.settings(later.clone()).run(async |lease| lease.ttl()).await?, Settings::TTL);
+
+    let idle = lock("b").progress_every(S * 5).settings(later).acquire().await?;
+    store.pass(S * 6).await;
+    assert_eq!(idle.state(), LeaseState::Ended(EndReason::NoProgress));
     Ok(())
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use super::Error;
 use crate::engine::acquire::Waiting;
-use crate::engine::events;
 use crate::{HolderInfo, LeaseClient, Settings, Wait};
 
 /// `program@host` with the process ID, so that `inspect` can say who holds a lock.
@@ -16,10 +15,21 @@ fn this_process() -> HolderInfo {
     HolderInfo::new(format!("{program}@{host}"), meta).unwrap_or_default()
 }
 
+/// Which settings were given by the builder's own methods.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Given {
+    pub(super) ttl: bool,
+    pub(super) max_hold: bool,
+    pub(super) min_hold: bool,
+    pub(super) lock_delay: bool,
+    pub(super) progress_every: bool,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Options {
     pub(super) client: LeaseClient,
     pub(super) settings: Settings,
+    pub(super) given: Given,
     pub(super) label: Option<String>,
     pub(super) meta: Vec<(String, String)>,
     pub(super) wait: Duration,
@@ -32,6 +42,7 @@ impl Options {
         Options {
             client: client.clone(),
             settings: Settings::new(),
+            given: Given::default(),
             label: None,
             meta: Vec::new(),
             wait: Duration::MAX,
@@ -39,24 +50,21 @@ impl Options {
         }
     }
 
-    /// Warns of each earlier option that `new` resets to its default.
+    /// Keeps each value of the builder's own methods for which `new` has only the default.
     pub(super) fn replace_settings(&mut self, new: Settings) {
-        let chosen = |settings: &Settings| {
-            [
-                ("ttl", settings.ttl != Settings::TTL),
-                ("max_hold", settings.max_hold.is_some()),
-                ("deadline", settings.deadline.is_some()),
-                ("min_hold", !settings.min_hold.is_zero()),
-                ("lock_delay", !settings.lock_delay.is_zero()),
-                ("progress_every", settings.progress_every.is_some()),
-            ]
-        };
-        for ((option, was_set), (_, is_set)) in chosen(&self.settings).into_iter().zip(chosen(&new)) {
-            if was_set && !is_set {
-                events::option_discarded(self.client.profile().name, option);
+        fn keep<T: PartialEq>(is_given: &mut bool, earlier: T, new: &mut T, default: T) {
+            *is_given &= *new == default;
+            if *is_given {
+                *new = earlier;
             }
         }
-        self.settings = new;
+        let earlier = std::mem::replace(&mut self.settings, new);
+        let (given, new) = (&mut self.given, &mut self.settings);
+        keep(&mut given.ttl, earlier.ttl, &mut new.ttl, Settings::TTL);
+        keep(&mut given.max_hold, earlier.max_hold, &mut new.max_hold, None);
+        keep(&mut given.min_hold, earlier.min_hold, &mut new.min_hold, Duration::ZERO);
+        keep(&mut given.lock_delay, earlier.lock_delay, &mut new.lock_delay, Duration::ZERO);
+        keep(&mut given.progress_every, earlier.progress_every, &mut new.progress_every, None);
     }
 
     /// Starts a wait. A limit of zero makes it a try.
@@ -90,18 +98,21 @@ macro_rules! option_methods {
         /// How long the store keeps the lock if its holder stops renewing. The default is 30 s.
         pub fn ttl(mut self, ttl: std::time::Duration) -> Self {
             self.options.settings.ttl = ttl;
+            self.options.given.ttl = true;
             self
         }
 
         /// Ends the lease after this time, even if the work has not finished.
         pub fn max_hold(mut self, max_hold: std::time::Duration) -> Self {
             self.options.settings.max_hold = Some(max_hold);
+            self.options.given.max_hold = true;
             self
         }
 
         /// Keeps the name for at least this long after the grant. See [`Settings::min_hold`](crate::Settings::min_hold).
         pub fn min_hold(mut self, min_hold: std::time::Duration) -> Self {
             self.options.settings.min_hold = min_hold;
+            self.options.given.min_hold = true;
             self
         }
 
@@ -109,12 +120,14 @@ macro_rules! option_methods {
         /// [`Settings::lock_delay`](crate::Settings::lock_delay).
         pub fn lock_delay(mut self, delay: std::time::Duration) -> Self {
             self.options.settings.lock_delay = delay;
+            self.options.given.lock_delay = true;
             self
         }
 
         /// Ends the lease if the work [reports no progress](crate::Lease::report_progress) for this long.
         pub fn progress_every(mut self, every: std::time::Duration) -> Self {
             self.options.settings.progress_every = Some(every);
+            self.options.given.progress_every = true;
             self
         }
 
@@ -136,8 +149,8 @@ macro_rules! option_methods {
             self
         }
 
-        /// Replaces all lease settings, including an earlier `ttl` or `max_hold`, so call it first. It
-        /// [logs a warning](crate::events) for each limit that it resets to the default.
+        /// Replaces the lease settings. An earlier `ttl`, `max_hold`, `min_hold`, `lock_delay` or `progress_every` of this
+        /// builder stays, unless `settings` has a value other than the default for it.
         pub fn settings(mut self, settings: crate::Settings) -> Self {
             self.options.replace_settings(settings);
             self
