@@ -143,7 +143,26 @@ impl Registry {
     /// As [`Registry::connect`].
     pub async fn client(&self, url: &str) -> Result<LeaseClient, OpenError> {
         let watchdog = Watchdog::global()?;
-        Ok(LeaseClient::with_backend(self.connect(url, &watchdog).await?, &watchdog))
+        Ok(self.connect_client(self.parse(url).map_err(ConnectError::from)?, &watchdog).await?)
+    }
+
+    /// As [`Registry::connect_url`], and creates a client. If the URL's `op_timeout` exceeds
+    /// [`LeaseClient::OPERATION_TIMEOUT`], it becomes the client's operation timeout.
+    ///
+    /// # Errors
+    /// As [`Registry::connect`].
+    ///
+    /// # Cancel safety
+    /// As [`Registry::connect`].
+    pub async fn connect_client(
+        &self,
+        url: StoreUrl,
+        watchdog: &Watchdog,
+    ) -> Result<LeaseClient, ConnectError> {
+        let reported = Arc::<StoreTimeouts>::default();
+        let backend = self.clone().reporting_to(Arc::clone(&reported)).connect_url(url, watchdog).await?;
+        let timeout = reported.request().max(LeaseClient::OPERATION_TIMEOUT);
+        Ok(LeaseClient::with_default_timeout(backend, watchdog, timeout))
     }
 
     /// Parses a store URL or another client's connection string. A scheme that a third party registered is not

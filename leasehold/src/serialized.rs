@@ -26,7 +26,6 @@ impl StoreUrl {
     /// [`OpenError`].
     pub async fn client(&self) -> Result<LeaseClient, OpenError> {
         let watchdog = Watchdog::global()?;
-        let backend = Registry::default().connect_url(self.clone(), &watchdog).await?;
-        Ok(LeaseClient::with_backend(backend, &watchdog))
+        Ok(Registry::default().connect_client(self.clone(), &watchdog).await?)
     }
 }

@@ -58,10 +58,8 @@ impl Connection {
         }
         let (url, watchdog) = (self.url.clone(), Watchdog::global().map_err(failure)?);
         let connect = async move {
-            let backend = Registry::default().connect_url(url.clone(), &watchdog).await;
-            let backend =
-                backend.map_err(|e| Failure::of_kind(e.kind(), format!("{:.200}: {e}", url.to_string())))?;
-            Ok(LeaseClient::with_backend(backend, &watchdog))
+            let client = Registry::default().connect_client(url.clone(), &watchdog).await;
+            client.map_err(|e| Failure::of_kind(e.kind(), format!("{:.200}: {e}", url.to_string())))
         };
         let connecting = unwound(connect).boxed().shared();
         // It also ends if all its callers are cancelled, so the next one does not inherit an expired timeout.

@@ -1,4 +1,4 @@
-//! Every way to connect a client applies the migration guard and `min_epoch`.
+//! Every way to connect a client applies the migration guard and `min_epoch`, and a client from a URL keeps its timeout.
 
 #![cfg(all(feature = "postgres", feature = "redis"))]
 
@@ -70,4 +70,21 @@ async fn redis_clients_are_safeguarded() {
         Some(epoch) => RedisConfig::from_client(&own)?.client_with_min_epoch(epoch).await,
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_client_waits_for_as_long_as_its_url_allows() {
+    let server = RedisOptions::new().start().expect("a server");
+    let plain = format!("redis://{}", server.addr());
+    let url = format!("{plain}?op_timeout=20s");
+    let by_text = leasehold::client(&url).await.expect("connected");
+    let parsed = url.parse::<StoreUrl>().expect("a URL").client().await.expect("connected");
+    let default = leasehold::client(&plain).await.expect("connected");
+    assert_eq!(default.operation_timeout(), LeaseClient::OPERATION_TIMEOUT);
+
+    // Longer than the default operation timeout.
+    server.must(["CLIENT", "PAUSE", "6500"]);
+    let (by_text, parsed) = tokio::join!(by_text.inspect_str("n"), parsed.inspect_str("n"));
+    by_text.expect("answered");
+    parsed.expect("answered");
 }

@@ -104,7 +104,7 @@ impl BackendContext {
         queue_deadline()
     }
 
-    /// Reports the store's own timeouts of a connection attempt and of a request, so that the CLI's default timeout does not
+    /// Reports the store's own timeouts of a connection attempt and of a request, so that a client's default timeout does not
     /// cut them short. A backend calls this before it connects.
     pub fn report_timeouts(&self, connect: Duration, request: Duration) {
         if let Some(reported) = &self.reported {
