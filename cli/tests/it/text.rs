@@ -35,6 +35,37 @@ fn metric_labels_keep_their_backslashes_and_appear_once() {
 }
 
 #[test]
+fn a_metric_label_that_would_be_dropped_is_refused() {
+    let bench = Bench::new();
+    let run = |args: &[&str]| {
+        bench.ran(&[&["run", "--metrics-textfile", "m.prom"], args, &["j", "echo", "ran"]].concat())
+    };
+    for label in ["backend=x", "site=eu", "outcome=x", "election=x"] {
+        let ran = run(&["--metrics-election", "--metrics-label", label]);
+        assert!(ran.code == 64 && ran.stdout.is_empty() && ran.stderr.contains("another key"), "{ran:?}");
+    }
+    assert_eq!(run(&["--metrics-label", "election=x", "--metrics-label", "version=v7"]).stdout, "ran\n");
+    let page = bench.written("m.prom");
+    let acquires = page.lines().find(|line| line.starts_with("leasehold_acquire_total{")).expect("a series");
+    assert!(acquires.contains(r#"election="x""#) && acquires.contains(r#"version="v7""#), "{acquires}");
+}
+
+#[test]
+fn a_history_without_any_record_is_an_error() {
+    let bench = Bench::new();
+    assert_eq!(bench.ran(&["run", "--history", "log", "j", "true"]).code, 0);
+    let log = bench.written("log");
+    let utf16: Vec<u8> = log.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(bench.path("utf16"), utf16).expect("written");
+    for command in [&["history", "j"][..], &["timeline"]] {
+        let ran = bench.ran(&[command, &["-f", "utf16"]].concat());
+        assert!(ran.code == 78 && ran.stdout.is_empty() && ran.stderr.contains("UTF-8"), "{ran:?}");
+    }
+    std::fs::write(bench.path("torn"), format!("{log}\n{{\"unix_ms\":")).expect("written");
+    assert_eq!(bench.ran(&["history", "other", "-f", "torn"]).code, 0);
+}
+
+#[test]
 fn long_names_have_distinct_labels_in_the_timeline() {
     let bench = Bench::new();
     let names = ["jobs/billing/export-eu", "jobs/billing/export-us"];

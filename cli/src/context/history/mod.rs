@@ -7,6 +7,8 @@ mod local;
 mod open;
 mod place;
 
+use std::cell::Cell;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -123,8 +125,17 @@ impl Files {
 
 fn of_file(file: &Path, wanted: impl Fn(&LeaseName) -> bool) -> Result<Vec<AuditRecord>, Failure> {
     let place = file.display();
-    let found = read_matching(file, wanted)
-        .map_err(|e| Failure::config(format_args!("the history {place} cannot be read: {e}")))?;
+    let failed =
+        |why: &dyn Display| Failure::config(format_args!("the history {place} cannot be read: {why}"));
+    let has_record = Cell::new(false);
+    let found = read_matching(file, |name| {
+        has_record.set(true);
+        wanted(name)
+    });
+    let found @ (_, unreadable) = found.map_err(|e| failed(&e))?;
+    if unreadable > 0 && !has_record.get() {
+        return Err(failed(&"no line is a record. A history is UTF-8 text with one JSON object per line"));
+    }
     Ok(readable(place, found))
 }
 
@@ -157,10 +168,7 @@ async fn of_store(
     Ok(records)
 }
 
-fn readable(
-    place: impl std::fmt::Display,
-    (records, unreadable): (Vec<AuditRecord>, usize),
-) -> Vec<AuditRecord> {
+fn readable(place: impl Display, (records, unreadable): (Vec<AuditRecord>, usize)) -> Vec<AuditRecord> {
     if unreadable > 0 {
         write_line(&format!("leasehold: {place}: {unreadable} line(s) cannot be read, and are left out"));
     }

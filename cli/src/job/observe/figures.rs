@@ -106,14 +106,23 @@ fn literal(value: &str) -> String {
     value.replace('\\', r"\\")
 }
 
-/// Refuses a label that would appear twice in a series, which makes Prometheus reject the whole page, or that
-/// the exporter would drop.
-fn refuse_duplicate_labels(labels: &[(String, String)]) -> Result<(), Failure> {
+/// Whether a metric of this run has the label `key`. Only the build's information has `version`, and no other value fits there.
+fn is_own_label(key: &str, args: &RunArgs) -> bool {
+    match key {
+        "version" => false,
+        "election" => args.metrics_election,
+        _ => METRICS.iter().flat_map(|metric| metric.labels).any(|(own, _)| *own == key),
+    }
+}
+
+/// Refuses a label that would appear twice in a series. Prometheus would reject the whole page, or the exporter would drop the label.
+fn refuse_duplicate_labels(args: &RunArgs) -> Result<(), Failure> {
+    let labels = &args.metrics_label;
     for (key, _) in labels {
         let shown = sanitize_label_key(key);
         let why = if matches!(shown.as_str(), "le" | "quantile" | "__name__") {
             "is reserved by Prometheus".to_owned()
-        } else if METRICS.iter().flat_map(|metric| metric.labels).any(|(own, _)| *own == shown) {
+        } else if is_own_label(&shown, args) {
             "is a label of leasehold's own metrics".to_owned()
         } else if labels.iter().any(|(other, _)| other != key && sanitize_label_key(other) == shown) {
             format!("and another label would both be written as {shown}")
@@ -134,7 +143,7 @@ fn record(args: &RunArgs) -> Result<PrometheusHandle, Failure> {
         let name = Matcher::Full(metric.name.to_owned());
         builder = builder.set_buckets_for_metric(name, metric.buckets).map_err(|e| failed(&e))?;
     }
-    refuse_duplicate_labels(&args.metrics_label)?;
+    refuse_duplicate_labels(args)?;
     for (key, value) in &args.metrics_label {
         builder = builder.add_global_label(key, literal(value));
     }
