@@ -284,7 +284,8 @@ pub trait LeaseAdmin: Debug + Send + Sync {
     async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError>;
 
     /// Raises the epoch by one, above every token that this store has granted, and returns the new epoch. Use
-    /// it after restoring the store from a backup.
+    /// it after restoring the store from a backup. It reopens a store that a migration has sealed, so applications call
+    /// `leasehold::raise_epoch`, which refuses such a store.
     ///
     /// # Errors
     /// `TokenRegression` (effect none) if the epochs are exhausted; otherwise any kind. If the effect is
