@@ -232,3 +232,50 @@ fn dispatch(cli: Cli, behind: Option<Behind>) -> Result<Ending, Failure> {
         Command::Version => Ok(commands::version::run()),
     }
 }
+
+/// The command lines of the last release's manual.
+#[cfg(test)]
+mod frozen {
+    use clap::error::ErrorKind;
+
+    use super::parse;
+
+    fn lines(file: &str) -> Vec<&str> {
+        let lines = Vec::from_iter(file.lines().filter(|line| !line.is_empty() && !line.starts_with('#')));
+        assert!(lines.len() > 20, "they were found");
+        lines
+    }
+
+    /// The words that a shell makes of `line`.
+    fn words(line: &str) -> Vec<std::ffi::OsString> {
+        const SETUP: &str =
+            "token=7 TOKEN=7 DEPLOY_TOKEN=7 FREEZE=7 FROM=redis://a TO=redis://b; cat() { echo 7; }";
+        let script = format!("{SETUP}; printf '%s\\n' {line}");
+        let printed = std::process::Command::new("sh").args(["-c", &script]).output().expect("a shell");
+        String::from_utf8_lossy(&printed.stdout).lines().map(Into::into).collect()
+    }
+
+    #[test]
+    fn every_command_line_parses() {
+        let lines = lines(include_str!("../../dev/frozen/commands.txt"));
+        let refusal = |line| parse(words(line)).err().map(|error| format!("{line}: {error}"));
+        assert_eq!(Vec::from_iter(lines.into_iter().filter_map(refusal)), Vec::<String>::new());
+        assert!(refusal("leasehold run --ttl soon job true").is_some());
+    }
+
+    #[test]
+    fn every_flag_is_known() {
+        let is_unknown = |line: &String| {
+            let kind =
+                parse(line.split_whitespace().map(Into::into).collect()).err().map(|error| error.kind());
+            matches!(kind, Some(ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand))
+        };
+        let mut calls = Vec::new();
+        for line in lines(include_str!("../../dev/frozen/flags.txt")) {
+            let (command, flags) = line.split_once(':').expect("a subcommand and its flags");
+            calls.extend(flags.split(' ').map(|flag| format!("leasehold {command} {flag}")));
+        }
+        assert_eq!(Vec::from_iter(calls.into_iter().filter(is_unknown)), Vec::<String>::new());
+        assert!(["leasehold run --gone", "leasehold gone"].map(str::to_owned).iter().all(is_unknown));
+    }
+}

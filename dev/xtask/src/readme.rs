@@ -12,6 +12,7 @@
 //! A block whose first command is `cargo` runs in the top folder, every other in an empty one.
 //! Rust blocks are compiled by the documentation tests of the package that includes the page.
 
+use std::collections::BTreeSet;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -43,10 +44,12 @@ struct Exchange {
 pub(crate) fn run(turn: &Turn<'_>) -> Result<usize, String> {
     let (bin, tree) = (pages::program(turn.mark, turn.until)?, &turn.results.tree);
     let (code, mut commands) = (tree.declared("cli dev/xtask"), 0);
+    let mut seen = BTreeSet::new();
     for page in pages::all() {
         let (name, text) = (relative(&page), read(&page)?);
         refuse_uncompiled(&page, &text)?;
-        for (line, block) in blocks(&text, "console") {
+        // Most transcripts of `dev/frozen` are still those of the manual.
+        for (line, block) in blocks(&text, "console").into_iter().filter(|(_, it)| seen.insert(it.clone())) {
             let (place, exchanges) = (format!("{name}:{line}"), exchanges(&block));
             commands += exchanges.len();
             let entry = turn.results.entry(turn.part.name, &place, &block, &code);
