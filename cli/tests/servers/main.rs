@@ -27,6 +27,7 @@ mod record_cli;
 mod redis_urls;
 mod round_trips;
 mod scans;
+mod stored;
 mod stuck_page;
 mod timeouts;
 mod top;
