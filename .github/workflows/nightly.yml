@@ -23,7 +23,7 @@ jobs:
           - incidents
           - mutants
           - sim shuttle
-          - api released
+          - released
           - endurance
           - features tls
           - portable
@@ -44,7 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The compatibility checks build earlier releases.
+          # The part `released` builds the last release.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: dtolnay/rust-toolchain@master

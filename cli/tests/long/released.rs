@@ -1,9 +1,11 @@
-//! Each release's binary beside the current one, on one store (`docs/operations/upgrading.md`).
+//! The binary of the last release beside the current one, on one store: each reads the other's data, and they exclude
+//! each other.
 //!
-//! `cargo xtask test released` builds the releases and names their directory in `LEASEHOLD_TEST_RELEASED`.
+//! `cargo xtask test released` builds the release and names its directory in `LEASEHOLD_TEST_RELEASED`.
 
 #![cfg(all(feature = "etcd", feature = "postgres", feature = "redis", feature = "sqlite", feature = "zk"))]
 
+mod data;
 mod detached;
 mod facts;
 mod jobs;
@@ -19,9 +21,11 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use leasehold_testkit::azurite::{self, AzuriteServer};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
+use leasehold_testkit::mongodb::MongoServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
 use leasehold_testkit::redis::RedisServer;
@@ -31,16 +35,8 @@ use serde_json::Value;
 
 use crate::common::{Bench, Ran, SOON, finish, finish_started};
 
-/// The first release with steps, history, revocation and migration.
-const WITH_STEPS: &str = "0993979";
-/// The first release with [`primitives`].
-const WITH_PRIMITIVES: &str = "4ac1830";
-/// The first release with [`limits`] and [`periods`].
-const WITH_LIMITS: &str = "5e4a0d5";
-/// The first release with native readers and permits.
-const WITH_NATIVE_MODES: &str = "7a14bd0";
-/// The first release with [`detached`] leases.
-const WITH_DETACHED: &str = "536fed2b";
+const RELEASED_VERSION: &str = "0.1.6";
+const RELEASED: &str = "released";
 const CURRENT: &str = "current";
 const LABEL: &str = "wéb \"1\" 東京";
 /// A waiter that missed its notification polls after five seconds.
@@ -48,136 +44,137 @@ const WOKEN_WITHIN: Duration = Duration::from_secs(3);
 /// Every guarantee that a migration to SQLite can lose.
 const ACCEPTED: &str = "durability,short-ttl,long-ttl,ttl-change,min-hold,lock-delay,order,notify";
 
-macro_rules! releases {
-    ($($module:ident $commit:literal: $($store:ident)*;)*) => {
-        /// Oldest first.
-        const VERSIONS: &[&str] = &[$($commit,)* CURRENT];
-
-        $(mod $module {$(
-            #[test]
-            #[ignore = "needs the released binaries: `cargo xtask test released`"]
-            fn $store() {
-                super::$store($commit);
-            }
-        )*})*
-    };
-}
-
-releases! {
-    v7bb0046 "7bb0046": sqlite redis etcd;
-    v0993979 "0993979": sqlite redis etcd postgres postgres_advisory zk quorum;
-    v4ac1830 "4ac1830": sqlite redis etcd postgres postgres_advisory zk quorum;
-    v5e4a0d5 "5e4a0d5": sqlite redis etcd postgres postgres_advisory zk quorum mysql kubernetes s3;
-    v7a14bd0 "7a14bd0": sqlite redis etcd postgres postgres_advisory zk quorum mysql kubernetes s3;
-    v536fed2b "536fed2b": sqlite redis etcd postgres postgres_advisory zk quorum mysql kubernetes s3;
-}
-
-fn sqlite(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn sqlite() {
     let scratch = Scratch::new();
-    check(commit, &format!("sqlite://{}", scratch.join("leases.db").display()));
+    check(&format!("sqlite://{}", scratch.join("leases.db").display()));
 }
 
-fn redis(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn redis() {
     let server = RedisServer::plain().expect("a server");
-    check(commit, &server.url());
+    check(&server.url());
 }
 
-fn etcd(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn etcd() {
     let server = EtcdServer::plain().expect("a server");
-    check(commit, &format!("etcd://{}", server.addr()));
+    check(&format!("etcd://{}", server.addr()));
 }
 
-fn postgres(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn postgres() {
     let server = PostgresServer::plain().expect("a server");
-    check(commit, &format!("postgres://postgres@{}/postgres", server.addr()));
+    check(&format!("postgres://postgres@{}/postgres", server.addr()));
 }
 
-fn postgres_advisory(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn postgres_advisory() {
     let server = PostgresServer::plain().expect("a server");
-    check(commit, &format!("postgres://postgres@{}/postgres?mode=advisory", server.addr()));
+    check(&format!("postgres://postgres@{}/postgres?mode=advisory", server.addr()));
 }
 
-fn zk(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn zk() {
     let server = ZkServer::plain().expect("a server");
-    check(commit, &format!("zk://{}", server.addr()));
+    check(&format!("zk://{}", server.addr()));
 }
 
-fn quorum(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn quorum() {
     let servers = [(); 3].map(|()| RedisServer::plain().expect("a server"));
     let hosts = servers.each_ref().map(|server| server.addr().to_string());
-    check(commit, &format!("redis+quorum://{}", hosts.join(",")));
+    check(&format!("redis+quorum://{}", hosts.join(",")));
 }
 
-fn mysql(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn mysql() {
     let server = MysqlServer::start(&[]).expect("a server");
-    check(commit, &format!("mysql://root@{}/app", server.addr()));
+    check(&format!("mysql://root@{}/app", server.addr()));
 }
 
-fn kubernetes(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn kubernetes() {
     let server = KubeServer::start(&[]).expect("a server");
     server.kubectl(&["create", "namespace", "jobs"]);
     // S3 covers records without a queue.
-    check(commit, &format!("k8s://jobs?kubeconfig={}&skew=0&queue=true", server.admin().display()));
+    check(&format!("k8s://jobs?kubeconfig={}&skew=0&queue=true", server.admin().display()));
 }
 
-fn s3(commit: &str) {
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn s3() {
     let (server, scratch) = (MinioServer::start().expect("a server"), Scratch::new());
     let secret = scratch.join("secret");
     std::fs::write(&secret, SECRET).expect("written");
     let query = format!("endpoint={}&skew=0&password_file={}", server.endpoint(), secret.display());
-    check(commit, &format!("s3://{KEY_ID}@{BUCKET}/app?{query}"));
+    check(&format!("s3://{KEY_ID}@{BUCKET}/app?{query}"));
 }
 
-fn check(commit: &str, url: &str) {
-    let folder = std::env::var_os("LEASEHOLD_TEST_RELEASED").expect("run `cargo xtask test released`");
-    let bench = Bench::new();
-    let client =
-        |program: PathBuf| Client { bench: &bench, program, version: commit, url: url.to_owned(), env: &[] };
-    let [old, put] = ["leasehold", "put"].map(|name| client(Path::new(&folder).join(commit).join(name)));
-    let new = Client { version: CURRENT, ..client(env!("CARGO_BIN_EXE_leasehold").into()) };
-    assert!(old.ok(&["--version"]).stdout.contains(commit), "the release was not built from its own source");
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn mongodb() {
+    let server = MongoServer::start(&[]).expect("a server");
+    check(&server.url());
+}
 
-    // First, so that the release creates the schema and writes before the current version has touched the store.
-    let token = write_records(&old, &put);
-    if old.is_at_least(WITH_STEPS) {
-        write_steps_and_history(&old);
-    }
-    // Last, because it expires.
-    old.token(&["--min-hold", "30s"], "kept");
-    read_records(&old, &new, token);
-    if old.is_at_least(WITH_STEPS) {
-        read_steps_and_history(&old, &new);
-    }
+#[test]
+#[ignore = "needs the released binaries: `cargo xtask test released`"]
+fn azure() {
+    let server = AzuriteServer::start().expect("a server");
+    check(&azurite::url(server.addr(), "app"));
+}
+
+/// The release's binary and the current one, on the store at `url`.
+fn clients<'a>(bench: &'a Bench, url: &str) -> [Client<'a>; 2] {
+    let folder = std::env::var_os("LEASEHOLD_TEST_RELEASED").expect("run `cargo xtask test released`");
+    let programs =
+        [(RELEASED, Path::new(&folder).join("leasehold")), (CURRENT, env!("CARGO_BIN_EXE_leasehold").into())];
+    let [old, new] =
+        programs.map(|(version, program)| Client { bench, program, version, url: url.to_owned(), env: &[] });
+    assert!(
+        old.ok(&["--version"]).stdout.contains(RELEASED_VERSION),
+        "the release was not built from its own source"
+    );
+    [old, new]
+}
+
+fn check(url: &str) {
+    let bench = Bench::new();
+    let [old, new] = clients(&bench, url);
+    // The release goes first, so that it creates the schema and writes before the current version has touched the store.
+    let token = data::is_read(&old, &new, "old-new");
+    data::is_read(&new, &old, "new-old");
     // Side by side, because these mostly wait for renewals and polls.
     std::thread::scope(|scope| {
-        let named = || std::thread::Builder::new().name(format!("{commit} {}", old.store()));
         for (name, first, second) in [("old-new", &old, &new), ("new-old", &new, &old)] {
-            named().spawn_scoped(scope, move || cooperate(first, second, name)).expect("a thread");
+            let thread = std::thread::Builder::new().name(format!("{} {name}", old.store()));
+            thread.spawn_scoped(scope, move || cooperate(first, second, name)).expect("a thread");
         }
         if old.has_queue() {
             waiters::check(&old, &new);
-        }
-        if old.is_at_least(WITH_NATIVE_MODES) && !matches!(old.store(), "advisory" | "redis+quorum" | "zk") {
-            detached::check(&old, &new);
-            if old.is_at_least(WITH_DETACHED) {
-                detached::is_shared(&old, &new, "detached/old-new");
-                detached::is_shared(&new, &old, "detached/new-old");
-            }
         }
     });
     // Alone, because another client's clean-up would raise the token floors that these compare.
     let differences = jobs::differences(&old, &new);
     contend(&old, &new);
     turns::check(&old, &new);
-    if old.is_at_least(WITH_PRIMITIVES) && url.contains("quorum:") {
-        primitives::pins_a_quorum(&old, &new);
-    }
     // The keys are fenced values on every store, so the fastest one suffices.
-    if old.is_at_least(WITH_LIMITS) && old.store() == "redis" {
+    if old.store() == "redis" {
         periods::keeps_many_keys(&old, &new);
     }
-    // 0993979 cannot migrate a quorum.
-    if old.is_at_least(WITH_STEPS) && !url.contains("quorum:") {
+    if old.store() == "redis+quorum" {
+        primitives::pins_a_quorum(&old, &new);
+    } else {
         finishes_migration(&old, &new, token);
     }
     assert!(differences.is_empty(), "jobs differ; DESIGN.md says what to do\n{}", differences.join("\n"));
@@ -185,18 +182,14 @@ fn check(commit: &str, url: &str) {
 
 /// One direction: `first` writes, and `second` acts on it.
 fn cooperate(first: &Client<'_>, second: &Client<'_>, name: &str) {
-    let both_have = |version| first.is_at_least(version) && second.is_at_least(version);
     excludes_and_wakes(first, second, &format!("held/{name}"));
     forces_out(first, second, &format!("forced/{name}"));
-    if both_have(WITH_STEPS) {
-        revokes(first, second, &format!("revoked/{name}"));
-    }
-    if both_have(WITH_PRIMITIVES) {
-        primitives::check(first, second, name);
-    }
-    if both_have(WITH_LIMITS) {
-        limits::check(first, second, name);
-        periods::check(first, second, name);
+    revokes(first, second, &format!("revoked/{name}"));
+    primitives::check(first, second, name);
+    limits::check(first, second, name);
+    periods::check(first, second, name);
+    if !matches!(first.store(), "advisory" | "redis+quorum" | "zk") {
+        detached::check(first, second, name);
     }
 }
 
@@ -205,7 +198,7 @@ fn cooperate(first: &Client<'_>, second: &Client<'_>, name: &str) {
 struct Client<'a> {
     bench: &'a Bench,
     program: PathBuf,
-    /// One of [`VERSIONS`].
+    /// [`RELEASED`] or [`CURRENT`].
     version: &'a str,
     url: String,
     env: &'a [(&'a str, &'a str)],
@@ -220,10 +213,6 @@ struct Holder<'a> {
 }
 
 impl<'a> Client<'a> {
-    fn is_at_least(&self, version: &str) -> bool {
-        VERSIONS.iter().skip_while(|known| **known != version).any(|later| *later == self.version)
-    }
-
     /// The URL's scheme, or `advisory`.
     fn store(&self) -> &str {
         if self.url.ends_with("mode=advisory") {
@@ -234,19 +223,11 @@ impl<'a> Client<'a> {
     }
 
     fn has_queue(&self) -> bool {
-        self.is_at_least(WITH_PRIMITIVES) && !matches!(self.store(), "redis+quorum" | "s3")
+        !matches!(self.store(), "redis+quorum" | "s3" | "az")
     }
 
     fn has_readers(&self) -> bool {
-        self.is_at_least(WITH_PRIMITIVES) && !matches!(self.store(), "redis+quorum" | "advisory")
-    }
-
-    /// Whether this version's readers are native, and those of `other` form groups.
-    fn has_own_readers(&self, other: &Client<'_>) -> bool {
-        self.is_at_least(WITH_NATIVE_MODES)
-            && !other.is_at_least(WITH_NATIVE_MODES)
-            && self.has_readers()
-            && !matches!(self.store(), "zk" | "s3")
+        !matches!(self.store(), "redis+quorum" | "advisory")
     }
 
     fn command(&self, args: &[&str]) -> Command {
@@ -304,19 +285,6 @@ impl<'a> Client<'a> {
             .expect("it starts");
         Holder { bench: self.bench, proc, id }
     }
-
-    /// Reads the value that `put` wrote, with the current library.
-    fn assert_value(&self, token: u64) {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let stored = runtime.block_on(async {
-            let client = leasehold::client(&self.url).await.expect("connected");
-            let fenced = client.backend().facets().fenced.expect("fenced values");
-            let stored = fenced.get(&"values".parse().expect("a name"), "a/ключ").await.expect("read");
-            client.shutdown(SOON).await;
-            stored.expect("the value is there")
-        });
-        assert_eq!((stored.value, stored.token.get()), ((0..=255).collect(), token));
-    }
 }
 
 impl Holder<'_> {
@@ -354,65 +322,6 @@ impl Holder<'_> {
         let status = self.proc.wait(SOON, "its job is over");
         assert_eq!(status.code(), Some(code), "{}", self.events());
         self.events()
-    }
-}
-
-/// An epoch, a fence mark and a fenced value. Returns the last token.
-fn write_records(old: &Client<'_>, put: &Client<'_>) -> u64 {
-    old.ok(&["epoch", "raise"]);
-    let token = old.token(&[], "released");
-    old.ok(&["fence", "mark", "--token", &token.to_string()]);
-    put.ok(&[&old.url, "values", "a/ключ", &token.to_string()]);
-    token
-}
-
-fn read_records(old: &Client<'_>, new: &Client<'_>, token: u64) {
-    new.exits(75, &["run", "-n", "kept", "true"]);
-    let kept = new.json(&["inspect", "kept", "-o", "json"]);
-    assert_eq!(kept["holders"], old.json(&["inspect", "kept", "-o", "json"])["holders"]);
-    assert!(kept["free_in_ms"].as_u64().is_some_and(|ms| ms > 0), "{kept}");
-    assert!(new.token(&[], "released") > token && new.token(&[], "unused") > token);
-    for name in ["mark", "values"] {
-        new.exits(76, &["fence", name, "--token", &(token - 1).to_string()]);
-        new.ok(&["fence", name, "--token", &token.to_string()]);
-    }
-    new.assert_value(token);
-
-    new.ok(&["epoch", "raise"]);
-    let raised = new.token(&[], "released");
-    let epoch = |token| leasehold::Token::new(token).expect("a token").epoch();
-    assert!(epoch(raised) > epoch(token) && epoch(token) > 0, "{token}, then {raised}");
-    new.ok(&["fence", "mark", "--token", &raised.to_string()]);
-    old.exits(76, &["fence", "mark", "--token", &token.to_string()]);
-    assert!(old.token(&[], "released") > raised);
-}
-
-/// Its second step fails until the file `repaired` exists.
-const STEPS: &str = r#""$PROGRAM" step -o batch first -- sh -c 'echo ran >>first; echo output' &&
-    "$PROGRAM" step batch second -- test -e repaired"#;
-const HISTORIES: [&str; 2] = ["auto", "history.jsonl"];
-
-fn write_steps_and_history(old: &Client<'_>) {
-    old.exits(1, &["run", "--steps", "today", "batch", "-c", STEPS]);
-    for history in HISTORIES {
-        old.token(&["--history", history, "--owner", LABEL], "recorded");
-    }
-}
-
-fn read_steps_and_history(old: &Client<'_>, new: &Client<'_>) {
-    std::fs::write(new.bench.path("repaired"), "").expect("written");
-    assert_eq!(new.ok(&["run", "--steps", "today", "batch", "-c", STEPS]).stdout, "output\n");
-    assert_eq!(new.bench.written("first"), "ran", "a finished step ran again");
-    for history in HISTORIES {
-        let holds = |client: &Client<'_>| {
-            client.json(&["history", "recorded", "-f", history, "--json"])["holds"].take()
-        };
-        let written = holds(old)[0].take();
-        assert_eq!((&written["label"], &written["end"]), (&LABEL.into(), &"released".into()));
-        let token = new.token(&["--history", history], "recorded");
-        let read = holds(new);
-        assert_includes(&read[0], &written);
-        assert_eq!(read[1]["token"], token.to_string(), "{read}");
     }
 }
 
@@ -500,16 +409,10 @@ fn contend(old: &Client<'_>, new: &Client<'_>) {
 
 /// The release starts a migration and holds a name in both stores; the current version finishes it.
 fn finishes_migration(old: &Client<'_>, new: &Client<'_>, value_token: u64) {
-    let has_id = old.is_at_least(WITH_PRIMITIVES);
-    let (from, to) = (old.url.as_str(), format!("sqlite://{}", old.bench.path("target.db")));
-    let encoded = |url: &str| url.bytes().map(|byte| format!("%{byte:02X}")).collect::<String>();
-    let url = match has_id {
-        true => primitives::prepared_url(old, &to),
-        false => format!("migrate:?from={}&to={}", encoded(from), encoded(&to)),
-    };
-    let stores: &[&str] = if has_id { &["--store", &url] } else { &["--from", from, "--to", &to] };
+    let to = format!("sqlite://{}", old.bench.path("target.db"));
+    let url = primitives::prepared_url(old, &to);
     let migrate = |client: &Client<'_>, words: &[&str]| {
-        client.json(&[&["migrate"], words, stores, &["-o", "json"]].concat())
+        client.json(&[&["migrate"], words, &["--store", &url, "-o", "json"]].concat())
     };
     let [old_moving, new_moving] = [old, new].map(|client| Client { url: url.clone(), ..client.clone() });
     let target = Client { url: to.clone(), ..new.clone() };
@@ -528,7 +431,7 @@ fn finishes_migration(old: &Client<'_>, new: &Client<'_>, value_token: u64) {
     holder.end();
     let moved = target.token(&[], "moved");
     assert!(moved > token && old_moving.token(&["--ttl", "6s"], "moved") > moved);
-    target.assert_value(value_token);
+    data::assert_value(&target, "old-new/values", value_token);
     // The source is sealed.
     old.exits(78, &["run", "-n", "moved", "true"]);
 }

@@ -1,5 +1,5 @@
 //! `put URL NAME KEY TOKEN` stores every byte from 0 to 255 as a fenced value, which the CLI cannot do.
-//! Built against the library of each release.
+//! Built against the library of the release.
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -6,7 +6,6 @@
 //! | `campaigns` | the program, killed and frozen, for as long as wanted |
 //! | `sim` | simulated runs of client, watchdog and locks, as many as wanted |
 //! | `docs` | writes the generated parts of the pages anew; `--check` only compares |
-//! | `api` | lists the public API of a release |
 //! | `dist` | the release archive |
 //! | `bench` | the measurements, beside the raw client |
 //! | `overhead` | what metrics and tracing cost |
@@ -15,7 +14,6 @@
 //! does, runs every part under a time limit, and looks after each part for processes that
 //! the part left behind.
 
-mod api;
 mod campaigns;
 mod cargo;
 mod cases;
@@ -71,7 +69,6 @@ Usage: cargo xtask COMMAND
   sim [--scenario leases|waiting|records|waiting-records|standby|failover|crowd] [--seeds N] [--from SEED] [--jobs N] [--keep-going] | [--seed SEED]
                       simulated runs of client, watchdog and locks: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
-  api RELEASE         write the listing of a release's public API, by version or commit (docs/operations/upgrading.md)
   dist                build the static release archive and the Python packages in target/dist; `test dist` also tests them
   dist python         build only the Python wheel and sdist
   bench [ARG...]      measure; arguments go to the benchmark (--help lists them)
@@ -110,7 +107,6 @@ fn main() -> ExitCode {
 fn other(command: &str, rest: &[&str]) -> Outcome {
     match command {
         "campaigns" => campaigns::command(rest),
-        "api" => api::command(rest),
         "dist" => dist::command(rest),
         "docs" => docs::command(rest),
         "bench" if rest == ["--baseline"] => baseline(),

@@ -9,10 +9,8 @@ use crate::cargo::{Cargo, target_dir};
 use crate::plan::Pace;
 use crate::side_by_side::{self, Job};
 use crate::targets::shared_features;
-use crate::turn::{Done, Turn, sum};
-use crate::{
-    api, campaigns, dist, docs, features, optimised, portable, promises, python, readme, releases, versions,
-};
+use crate::turn::{Done, Turn};
+use crate::{campaigns, dist, docs, features, optimised, portable, promises, readme, releases, versions};
 
 /// Runs the rows as they are.
 pub(crate) fn rows(turn: &Turn<'_>) -> Result<Done, String> {
@@ -61,14 +59,9 @@ pub(crate) fn shuttle(turn: &Turn<'_>) -> Result<Done, String> {
     cargo.run(turn.mark, turn.until).map(Done::Tests)
 }
 
-pub(crate) fn api(turn: &Turn<'_>) -> Result<Done, String> {
-    api::check(turn.mark, turn.until).map(Done::Note)
-}
-
 pub(crate) fn released(turn: &Turn<'_>) -> Result<Done, String> {
-    let (programs, mut jobs) = (releases::build(turn.mark, turn.until)?, turn.jobs()?);
-    jobs.iter_mut().for_each(|job| _ = job.command.env(releases::PROGRAMS, &programs));
-    sum(turn.run(jobs), python::released(turn)).map(Done::Tests)
+    let programs = releases::build(turn.mark, turn.until)?;
+    rows_with(turn, |command| command.env(releases::PROGRAMS, &programs))
 }
 
 pub(crate) fn endurance(turn: &Turn<'_>) -> Result<Done, String> {

@@ -29,8 +29,6 @@ pub(crate) use packages::{distributions, wheel};
 pub(crate) const PACKAGE: &str = "leasehold-python";
 /// The stores that the wheel has besides the default ones.
 pub(crate) const WHEEL_FEATURES: &str = "--features=azure,mongodb";
-/// The first release with the package.
-const RELEASED: &str = "7a14bd0";
 /// An abi3 module builds without an interpreter. PyO3 would look for one, and be rebuilt whenever `PATH` changes.
 pub(crate) const NO_INTERPRETER: &str = "PYO3_NO_PYTHON";
 /// Allows for a cold, optimised build on two slow cores.
@@ -58,19 +56,7 @@ pub(crate) fn default_tier(turn: &Turn<'_>) -> Result<Done, String> {
 /// The part `python-full`.
 pub(crate) fn full_tier(turn: &Turn<'_>) -> Result<Done, String> {
     let pytest = Pytest::prepare(turn, Tier::Full)?;
-    sum(pytest.with_servers("pytest-full", root(), &["python/tests/full"]), pytest.on_other_stores())
-        .map(Done::Tests)
-}
-
-/// Runs the tests and the manual of [`RELEASED`] against the working tree's package.
-pub(crate) fn released(turn: &Turn<'_>) -> Result<Counts, String> {
-    needs::python()?;
-    let (scratch, mut export) = (Scratch::new(), Command::new("sh"));
-    // Without the released package, which the tests would import instead.
-    let script = r#"git archive "$0" python/tests python/pyproject.toml docs | tar -xC "$1""#;
-    export.args(["-c", script, RELEASED]).arg(scratch.path()).current_dir(root());
-    Steps::of(turn).run("export", export)?;
-    Pytest::prepare(turn, Tier::Full)?.with_servers("pytest-released", scratch.path(), &["python/tests"])
+    sum(pytest.with_servers("pytest-full", &["python/tests/full"]), pytest.on_other_stores()).map(Done::Tests)
 }
 
 /// The working tree's package, built and ready for its tests.
@@ -103,7 +89,7 @@ impl<'a> Pytest<'a> {
             let others = names.iter().skip(first).step_by(2).chain(&["full", "stores"]);
             let ignored: Vec<_> = others.map(|name| format!("--ignore=python/tests/{name}")).collect();
             let tests: Vec<_> = ignored.iter().map(String::as_str).chain(["python/tests"]).collect();
-            self.with_servers(&format!("pytest-default-{first}"), root(), &tests)
+            self.with_servers(&format!("pytest-default-{first}"), &tests)
         };
         std::thread::scope(|scope| {
             let (second, first) = (scope.spawn(|| half(1)), half(0));
@@ -111,14 +97,14 @@ impl<'a> Pytest<'a> {
         })
     }
 
-    fn with_servers(&self, name: &str, tree: &Path, tests: &[&str]) -> Result<Counts, String> {
+    fn with_servers(&self, name: &str, tests: &[&str]) -> Result<Counts, String> {
         let redis = RedisServer::plain().map_err(|e| e.to_string())?;
         let postgres = PostgresServer::plain().map_err(|e| e.to_string())?;
         let urls = [
             ("LEASEHOLD_TEST_REDIS_URL", redis.url()),
             ("LEASEHOLD_TEST_POSTGRES_URL", format!("postgres://postgres@{}/postgres", postgres.addr())),
         ];
-        self.run(name, tree, tests, &urls)
+        self.run(name, tests, &urls)
     }
 
     /// One server at a time, because some of them are heavy.
@@ -152,16 +138,10 @@ impl<'a> Pytest<'a> {
     ) -> Result<Counts, String> {
         let server = server.map_err(|e| e.to_string())?;
         let urls = [("LEASEHOLD_TEST_STORE_URL", url(&server))];
-        self.run(&format!("pytest-{name}"), root(), &["python/tests/stores"], &urls)
+        self.run(&format!("pytest-{name}"), &["python/tests/stores"], &urls)
     }
 
-    fn run(
-        &self,
-        name: &str,
-        tree: &Path,
-        tests: &[&str],
-        urls: &[(&str, String)],
-    ) -> Result<Counts, String> {
+    fn run(&self, name: &str, tests: &[&str], urls: &[(&str, String)]) -> Result<Counts, String> {
         let (built, scratch, mut command) =
             (target_dir().join("debug"), Scratch::new(), self.venv.command("sh"));
         command
@@ -172,7 +152,7 @@ impl<'a> Pytest<'a> {
             .args(["-rfEs", "--no-fold-skipped", "--color=no", "--basetemp"])
             .arg(scratch.join("tests"))
             .args(self.turn.filter.into_iter().flat_map(|filter| ["-k", filter]))
-            .current_dir(tree)
+            .current_dir(root())
             .envs(urls.iter().cloned())
             .env("PYTHONPATH", &self.staged)
             .env("LEASEHOLD_TEST_RUST_HOLDER", built.join("examples/hold"))

@@ -1,7 +1,7 @@
-//! The released versions, exported from git history and built beside the working tree.
+//! The last release, exported from git history and built beside the working tree.
 //!
-//! They share the working tree's target directory, dependency versions and dependency features, so only their own
-//! crates are compiled.
+//! It shares the working tree's target directory, dependency versions and dependency features, so only its own crates
+//! are compiled.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,151 +12,67 @@ use crate::cargo::{Cargo, root, target_dir};
 use crate::leftovers::Marked;
 use crate::targets::shared_features;
 
-/// A released commit.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Release {
-    /// Its name in the manual. The manifests of 0.1.1 to 0.1.3 still say 0.1.0.
-    pub(crate) version: &'static str,
-    pub(crate) commit: &'static str,
-    /// The features of its CLI that are not default.
-    features: &'static str,
-    /// Whether its etcd backend was a library that no URL selected.
-    lacks_etcd_urls: bool,
-}
+/// Release 0.1.6.
+const COMMIT: &str = "6865ed8e";
+/// The features of its CLI that are not default.
+const FEATURES: &str = "leasehold-cli/azure,leasehold-cli/etcd,leasehold-cli/kubernetes,leasehold-cli/mongodb,\
+    leasehold-cli/otel,leasehold-cli/s3";
 
-pub(crate) const RELEASES: [Release; 6] = [
-    Release { version: "0.1.0", commit: "7bb0046", features: "", lacks_etcd_urls: true },
-    Release {
-        version: "0.1.1",
-        commit: "0993979",
-        features: "leasehold-cli/etcd,leasehold-cli/otel",
-        lacks_etcd_urls: false,
-    },
-    Release {
-        version: "0.1.2",
-        commit: "4ac1830",
-        features: "leasehold-cli/etcd,leasehold-cli/otel",
-        lacks_etcd_urls: false,
-    },
-    Release {
-        version: "0.1.3",
-        commit: "5e4a0d5",
-        features: "leasehold-cli/etcd,leasehold-cli/kubernetes,leasehold-cli/otel,leasehold-cli/s3",
-        lacks_etcd_urls: false,
-    },
-    Release {
-        version: "0.1.4",
-        commit: "7a14bd0",
-        features: "leasehold-cli/etcd,leasehold-cli/kubernetes,leasehold-cli/otel,leasehold-cli/s3",
-        lacks_etcd_urls: false,
-    },
-    Release {
-        version: "0.1.5",
-        commit: "536fed2b",
-        features: "leasehold-cli/etcd,leasehold-cli/kubernetes,leasehold-cli/otel,leasehold-cli/s3",
-        lacks_etcd_urls: false,
-    },
-];
-
-/// Names the directory with `COMMIT/leasehold` and `COMMIT/put` for `cli/tests/long/released.rs`.
+/// Names the directory with the release's `leasehold` and `put` for `cli/tests/long/released.rs`.
 pub(crate) const PROGRAMS: &str = "LEASEHOLD_TEST_RELEASED";
 /// An empty package whose dependencies enable the working tree's features.
 const SHARED: &str = "shared-features";
 const PUT: &str = include_str!("../released/put.rs");
-/// Connects the released etcd backend to the released CLI; neither is changed.
-const ETCD_URLS: &str = r#"
-    builder.add("etcd", |url, context| async move {
-        let config = leasehold_etcd::EtcdConfig::from_params("etcd", url.hosts()?, url.path(), None, url.params().to_vec())
-            .map_err(leasehold_core::BackendError::from)?;
-        Ok(Arc::new(leasehold_etcd::EtcdBackend::connect(config, context).await?) as Arc<dyn LeaseBackend>)
-    });"#;
 
-/// Builds the programs of every release, unless they are cached, and returns the value for [`PROGRAMS`].
+/// Builds the release's programs, unless they are cached, and returns the value for [`PROGRAMS`].
 ///
 /// # Errors
-/// When the clone lacks a release, or one does not build.
+/// When the clone lacks the release, or it does not build.
 pub(crate) fn build(mark: &Marked, until: Instant) -> Result<PathBuf, String> {
-    let recipe = [PUT, ETCD_URLS].concat();
-    for release in RELEASES {
-        let stamp = release.folder().join("recipe");
-        if read(&stamp).is_ok_and(|built_from| built_from == recipe) {
-            continue;
-        }
-        release.export()?;
-        let programs = ["leasehold", "put"].map(|name| (name, format!("{name}-{}", release.commit)));
-        let bins = programs.iter().flat_map(|(_, bin)| ["--bin", bin]);
-        release.cargo("build").args(bins).run(mark, until)?;
-        for (name, bin) in &programs {
-            let built = target_dir().join("debug").join(bin);
-            std::fs::rename(&built, release.folder().join(name)).map_err(failed_at(&built))?;
-        }
-        write(&stamp, &recipe)?;
+    let folder = target_dir().join("released").join(COMMIT);
+    let (source, stamp, recipe) = (folder.join("source"), folder.join("recipe"), [FEATURES, PUT].concat());
+    if read(&stamp).is_ok_and(|built_from| built_from == recipe) {
+        return Ok(folder);
     }
-    Ok(target_dir().join("released"))
+    export(&source)?;
+    let programs = ["leasehold", "put"].map(|name| (name, format!("{name}-{COMMIT}")));
+    Cargo::new("build")
+        .args(["--manifest-path", &source.join("Cargo.toml").to_string_lossy()])
+        .args(["--target-dir", &target_dir().to_string_lossy()])
+        .args(["-p", "leasehold-cli", "-p", SHARED, "--features", FEATURES])
+        .args(programs.iter().flat_map(|(_, bin)| ["--bin", bin]))
+        .env("CARGO_INCREMENTAL", "0")
+        .run(mark, until)?;
+    for (name, bin) in &programs {
+        let built = target_dir().join("debug").join(bin);
+        std::fs::rename(&built, folder.join(name)).map_err(failed_at(&built))?;
+    }
+    write(&stamp, &recipe).map(|()| folder)
 }
 
-impl Release {
-    fn folder(&self) -> PathBuf {
-        target_dir().join("released").join(self.commit)
+/// Writes the release's source to `source`, ready to be built.
+fn export(source: &Path) -> Result<(), String> {
+    require_commit(root(), COMMIT)?;
+    if source.exists() {
+        std::fs::remove_dir_all(source).map_err(failed_at(source))?;
     }
+    std::fs::create_dir_all(source.join(SHARED)).map_err(failed_at(source))?;
+    let archive = source.with_extension("tar");
+    run(Command::new("git").current_dir(root()).args(["archive", "-o"]).arg(&archive).arg(COMMIT))?;
+    run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(source))?;
+    std::fs::remove_file(&archive).map_err(failed_at(&archive))?;
 
-    pub(crate) fn manifest(&self) -> PathBuf {
-        self.folder().join("source/Cargo.toml")
-    }
-
-    /// A cargo call on the exported source, with every feature of its CLI.
-    pub(crate) fn cargo(&self, subcommand: &str) -> Cargo {
-        Cargo::new(subcommand)
-            .args(["--manifest-path", &self.manifest().to_string_lossy()])
-            .args(["--target-dir", &target_dir().to_string_lossy()])
-            .args(["-p", "leasehold-cli", "-p", SHARED, "--features", self.features])
-            .env("CARGO_INCREMENTAL", "0")
-    }
-
-    /// Writes the release's source under the target directory, ready to be built.
-    ///
-    /// # Errors
-    /// When the clone lacks the commit.
-    pub(crate) fn export(&self) -> Result<(), String> {
-        let Release { commit, .. } = self;
-        require_commit(root(), commit)?;
-        let (source, archive) = (self.folder().join("source"), self.folder().join("source.tar"));
-        if source.exists() {
-            std::fs::remove_dir_all(&source).map_err(failed_at(&source))?;
-        }
-        std::fs::create_dir_all(source.join(SHARED)).map_err(failed_at(&source))?;
-        run(Command::new("git").current_dir(root()).args(["archive", "-o"]).arg(&archive).arg(commit))?;
-        run(Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&source))?;
-        std::fs::remove_file(&archive).map_err(failed_at(&archive))?;
-
-        let (released, current) = (read(&self.manifest())?, read(&root().join("Cargo.toml"))?);
-        write(&self.manifest(), &workspace_manifest(&released, &current, commit)?)?;
-        write(&source.join("Cargo.lock"), &read(&root().join("Cargo.lock"))?)?;
-        write(&source.join(SHARED).join("Cargo.toml"), &shared_manifest()?)?;
-        write(&source.join(SHARED).join("lib.rs"), "")?;
-        write(&source.join("cli/put.rs"), PUT)?;
-        let edit = |file: &str, old: &str, new: &str| {
-            let file = source.join(file);
-            write(&file, &replaced(&read(&file)?, old, new)?)
-        };
-        // Under its own name, the binary would replace target/debug/leasehold.
-        let put = format!("[[bin]]\nname = \"put-{commit}\"\npath = \"put.rs\"\n");
-        edit(
-            "cli/Cargo.toml",
-            "[[bin]]\nname = \"leasehold",
-            &format!("{put}[[bin]]\nname = \"leasehold-{commit}"),
-        )?;
-        if self.lacks_etcd_urls {
-            edit(
-                "leasehold/Cargo.toml",
-                "[dependencies]",
-                "[dependencies]\nleasehold-etcd.workspace = true",
-            )?;
-            let register = "fn register(builder: &mut RegistryBuilder) {";
-            edit("leasehold/src/stores.rs", register, &[register, ETCD_URLS].concat())?;
-        }
-        Ok(())
-    }
+    let (manifest, current) = (source.join("Cargo.toml"), read(&root().join("Cargo.toml"))?);
+    write(&manifest, &workspace_manifest(&read(&manifest)?, &current, COMMIT)?)?;
+    write(&source.join("Cargo.lock"), &read(&root().join("Cargo.lock"))?)?;
+    write(&source.join(SHARED).join("Cargo.toml"), &shared_manifest()?)?;
+    write(&source.join(SHARED).join("lib.rs"), "")?;
+    write(&source.join("cli/put.rs"), PUT)?;
+    // Under its own name, the binary would replace target/debug/leasehold.
+    let bins =
+        format!("[[bin]]\nname = \"put-{COMMIT}\"\npath = \"put.rs\"\n[[bin]]\nname = \"leasehold-{COMMIT}");
+    let manifest = source.join("cli/Cargo.toml");
+    write(&manifest, &replaced(&read(&manifest)?, "[[bin]]\nname = \"leasehold", &bins)?)
 }
 
 fn require_commit(clone: &Path, commit: &str) -> Result<(), String> {
@@ -236,8 +152,8 @@ mod tests {
     #[test]
     fn a_clone_without_the_release_is_told_how_to_get_it() {
         let scratch = leasehold_testkit::Scratch::new();
-        let error = require_commit(scratch.path(), "7bb0046").expect_err("no history");
-        assert!(error.contains("7bb0046") && error.contains("git fetch --unshallow"), "{error}");
+        let error = require_commit(scratch.path(), COMMIT).expect_err("no history");
+        assert!(error.contains(COMMIT) && error.contains("git fetch --unshallow"), "{error}");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `acquire`, `check` and `release` beside a release's `run`, and beside its own detached leases.
+//! `acquire`, `check` and `release` of one version, beside the other's `run` and detached leases.
 
 use std::process::Stdio;
 
@@ -7,16 +7,19 @@ use leasehold_testkit::{Proc, eventually};
 use super::{Client, SOON, finish_started};
 use crate::common::field;
 
-const NAME: &str = "detached";
+pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
+    takes_turns_with_a_run(first, second, &format!("{prefix}-pipeline"));
+    is_shared(first, second, &format!("{prefix}/detached"));
+}
 
-pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
+fn takes_turns_with_a_run(runner: &Client<'_>, pipeline: &Client<'_>, name: &str) {
     let by_token =
-        |code, command, token: u64| new.exits(code, &[command, NAME, "--token", &token.to_string()]);
-    let first: u64 = new.ok(&["acquire", NAME, "--for", "10m"]).stdout.trim().parse().expect("a token");
+        |code, command, token: u64| pipeline.exits(code, &[command, name, "--token", &token.to_string()]);
+    let first: u64 = pipeline.ok(&["acquire", name, "--for", "10m"]).stdout.trim().parse().expect("a token");
     for mode in ["-x", "--shared"] {
-        old.exits(75, &["run", "-n", mode, NAME, "true"]);
+        runner.exits(75, &["run", "-n", mode, name, "true"]);
     }
-    let run = old.start(&[], NAME).refused();
+    let run = runner.start(&[], name).refused();
     by_token(0, "check", first);
     assert!(!run.has_started(), "a run beside a detached lease");
     by_token(0, "release", first);
@@ -26,13 +29,12 @@ pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     by_token(76, "check", first);
     by_token(76, "release", first);
     by_token(64, "release", running);
-    new.exits(75, &["acquire", "-n", NAME, "--for", "10m"]);
-    let events = std::fs::File::create(new.bench.path("acquire.events")).expect("a file");
-    let mut acquire = new.command(&["acquire", NAME, "--for", "10m", "--json"]);
+    pipeline.exits(75, &["acquire", "-n", name, "--for", "10m"]);
+    let log = format!("{name}.events");
+    let events = std::fs::File::create(pipeline.bench.path(&log)).expect("a file");
+    let mut acquire = pipeline.command(&["acquire", name, "--for", "10m", "--json"]);
     let waiter = Proc::spawn(acquire.stdout(Stdio::piped()).stderr(events)).expect("it starts");
-    eventually(SOON, "it waits", || {
-        new.bench.written("acquire.events").contains("\"waiting\"").then_some(())
-    });
+    eventually(SOON, "it waits", || pipeline.bench.written(&log).contains("\"waiting\"").then_some(()));
     by_token(0, "check", running);
     run.end();
 
@@ -40,11 +42,11 @@ pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     let second = field(&granted.stdout, "token").and_then(|token| token.parse().ok());
     let second: u64 = second.unwrap_or_else(|| panic!("{granted:?}"));
     by_token(0, "release", second);
-    assert!(first < running && running < second && second < old.token(&[], NAME));
+    assert!(first < running && running < second && second < runner.token(&[], name));
 }
 
 /// `second` respects, checks and ends the lease that `first` has acquired.
-pub(super) fn is_shared(first: &Client<'_>, second: &Client<'_>, name: &str) {
+fn is_shared(first: &Client<'_>, second: &Client<'_>, name: &str) {
     let acquired = first.ok(&["acquire", name, "--for", "10m"]);
     let token = acquired.stdout.trim();
     second.exits(75, &["acquire", "-n", name, "--for", "10m"]);

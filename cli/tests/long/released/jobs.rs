@@ -1,4 +1,4 @@
-//! Runs the same jobs under a release and under the current version, and compares what a script can see of them.
+//! Runs the same jobs under the release and under the current version, and compares what a script can see of them.
 
 use std::time::SystemTime;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::facts::{self, Facts, Run, TTL};
 use super::periods::ZONE;
-use super::{Client, LABEL, SOON, WITH_LIMITS, WITH_PRIMITIVES, WITH_STEPS, finish};
+use super::{Client, LABEL, SOON, finish};
 
 // The parts of a job's script. Each prints `KEY=VALUE` lines.
 const CHECK: &str = r#""$PROGRAM" check; echo "check=$?""#;
@@ -48,42 +48,28 @@ struct Job<'a> {
 
 /// The differences that `known.txt` does not list.
 pub(super) fn differences(old: &Client<'_>, new: &Client<'_>) -> Vec<String> {
-    let [has_steps, has_primitives, has_limits] =
-        [WITH_STEPS, WITH_PRIMITIVES, WITH_LIMITS].map(|version| old.is_at_least(version));
-    let fenced: &[&str] = if has_steps { &[CHECK, FENCE, REPLACE] } else { &[CHECK, FENCE] };
+    let fenced: &[&str] = &[CHECK, FENCE, REPLACE];
     let job = |kind, flags, script| Job { kind, flags, script, ..Job::default() };
     let contended = |kind, flags, waiter| Job {
         waiter: old.has_queue().then_some(waiter),
-        has_history: has_steps,
+        has_history: true,
         ..job(kind, flags, fenced)
     };
     // With a higher limit, the permit would be random.
     let permit: &[&str] = &["--limit", "1"];
     let monthly = ["--once-per", "month", "--tz", ZONE.as_str(), "--steps", "close"];
-    let jobs = [
-        (true, contended("plain", &[], &[][..])),
-        (old.has_readers(), contended("shared", &["--shared"], &[])),
-        (has_primitives, contended("permit", permit, permit)),
-        (has_primitives, job("periodic", &["--once-per", "36500d"], &[])),
-        (has_limits, job("calendar", &monthly, &[STEP])),
-        (has_limits, job("keyed", &["--once-for", "v1.4"], &[])),
-        (has_steps, job("steps", &["--steps", "close"], &[STEP])),
-        // 5e4a0d5 refused the first of these, and found no holder of the others.
-        (old.version == WITH_PRIMITIVES, job("permit-steps", &["--steps", "close", "--limit", "1"], &[STEP])),
-        (old.version == WITH_PRIMITIVES, job("feed#reader-1", &[], &[CHECK])),
-        (old.version == WITH_PRIMITIVES, job("feed#permit-1", &[], &[CHECK])),
+    let mut jobs = vec![
+        contended("plain", &[], &[][..]),
+        contended("permit", permit, permit),
+        job("periodic", &["--once-per", "36500d"], &[]),
+        job("calendar", &monthly, &[STEP]),
+        job("keyed", &["--once-for", "v1.4"], &[]),
+        job("steps", &["--steps", "close"], &[STEP]),
     ];
-    let mut found = Vec::new();
-    for (_, job) in jobs.iter().filter(|(is_supported, _)| *is_supported) {
-        let has_permit_names = old.version == WITH_PRIMITIVES && job.flags.contains(&"--limit");
-        let new = &Client {
-            env: if has_permit_names {
-                &[NO_CLEAN_UP, ("LEASEHOLD_PERMIT_NAMES", "1")]
-            } else {
-                &[NO_CLEAN_UP]
-            },
-            ..new.clone()
-        };
+    jobs.extend(old.has_readers().then(|| contended("shared", &["--shared"], &[])));
+    let (new, mut found) = (&Client { env: &[NO_CLEAN_UP], ..new.clone() }, Vec::new());
+    let old = &Client { env: &[NO_CLEAN_UP], ..old.clone() };
+    for job in &jobs {
         let [released, mixed] = job.observe(old, [old, new]).expect("the release runs the job");
         // Two equal failures would prove nothing.
         for (_, path, start) in SUCCESS.iter().filter(|(part, ..)| job.script.contains(part)) {
@@ -95,7 +81,7 @@ pub(super) fn differences(old: &Client<'_>, new: &Client<'_>) -> Vec<String> {
             Ok([current]) => lines.extend(facts::compare(&released, &current, "current")),
             Err(events) => lines.push(format!("does not start: {events}")),
         }
-        found.extend(lines.iter().map(|line| format!("{} {} {} {line}", old.version, old.store(), job.kind)));
+        found.extend(lines.iter().map(|line| format!("{} {} {line}", old.store(), job.kind)));
     }
     facts::unknown(found)
 }
@@ -130,10 +116,6 @@ impl Job<'_> {
         let waiter = self.waiter.map(|flags| {
             let waiter = runner.start(&[&common, flags].concat(), name).refused();
             runner.wait_for_waiters(name, 1);
-            if own_name != name && runner.version == WITH_PRIMITIVES {
-                // That release joins the permit's queue after it has taken the gate.
-                runner.wait_for_waiters(own_name, 1);
-            }
             waiter
         });
         let views = viewers.map(|viewer| {
@@ -153,7 +135,7 @@ impl Job<'_> {
             if self.has_history {
                 seen["history"] = viewer.json(&["history", own_name, "-f", &history, "--json"]);
             }
-            if is_periodic && viewer.is_at_least(WITH_LIMITS) {
+            if is_periodic {
                 seen["periods"] = viewer.json(&["periods", name, "--json"]);
             }
             run.facts(&seen)

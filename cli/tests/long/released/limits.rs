@@ -1,9 +1,9 @@
-//! What 5e4a0d5 added to semaphores and shared locks: operators' limits, several permits, order, and single readers.
+//! Semaphores and shared locks: operators' limits, several permits, order, and single readers.
 
 use serde_json::json;
 
 use super::primitives::{end, serves_in_order};
-use super::{Client, LABEL, WITH_NATIVE_MODES};
+use super::{Client, LABEL};
 
 pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     follows_an_operators_limit(first, second, &format!("{prefix}/throttled"));
@@ -11,9 +11,7 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if first.has_queue() {
         serves_in_order(first, second, &["--limit", "1"], &format!("{prefix}/permit-queue"));
     }
-    if first.has_own_readers(second) {
-        forces_all_readers_out(first, second, &format!("{prefix}/readers"));
-    } else if first.has_readers() {
+    if first.has_readers() {
         tells_readers_apart(first, second, &format!("{prefix}/readers"));
     }
 }
@@ -45,30 +43,14 @@ fn counts_several_permits(first: &Client<'_>, second: &Client<'_>, name: &str) {
     holder.token();
     let held_by = second.json(&["inspect", name, "-o", "json"])["held_by"].take();
     assert!(held_by[0]["permit_count"] == 2 && held_by[1].is_null(), "{held_by}");
-    // That release wrote neither on a holder's further permits.
-    if first.version != WITH_NATIVE_MODES {
-        let listed = second.json(&["list", name, "-o", "json"]);
-        let [lowest, further] = [0, 1].map(|at| &listed[at]["holders"][0]);
-        assert_eq!([&lowest["label"], &further["label"]], [LABEL; 2], "{listed}");
-        assert_eq!(further["meta"]["leasehold.with"], lowest["fingerprint"], "{listed}");
-    }
+    let listed = second.json(&["list", name, "-o", "json"]);
+    let [lowest, further] = [0, 1].map(|at| &listed[at]["holders"][0]);
+    assert_eq!([&lowest["label"], &further["label"]], [LABEL; 2], "{listed}");
+    assert_eq!(further["meta"]["leasehold.with"], lowest["fingerprint"], "{listed}");
     for (code, permits) in [(75, "2"), (0, "1")] {
         second.exits(code, &["run", "-n", "--limit", "3", "--permits", permits, name, "true"]);
     }
     end(holder);
-}
-
-/// A release sees one holder.
-fn forces_all_readers_out(new: &Client<'_>, old: &Client<'_>, name: &str) {
-    let readers = [(); 2].map(|()| new.start(&["--shared", "--ttl", "6s"], name));
-    let token = readers[0].token();
-    assert_eq!(readers[1].token(), token);
-    old.ok(&["check", name, "--token", &token.to_string()]);
-    old.ok(&["force-release", name, "--token", &token.to_string(), "--reason", "rack 7"]);
-    for reader in readers {
-        reader.exits(76);
-    }
-    assert!(old.token(&[], name) > token);
 }
 
 fn tells_readers_apart(first: &Client<'_>, second: &Client<'_>, name: &str) {

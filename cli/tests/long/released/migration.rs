@@ -1,6 +1,5 @@
-//! A migration from Redis to PostgreSQL under jobs, pipelines and a freeze, of the current version and of 0.1.5.
+//! A migration from Redis to PostgreSQL under jobs, pipelines and a freeze, of the current version and of the release.
 
-use std::sync::RwLock;
 use std::sync::atomic::AtomicBool;
 
 use super::*;
@@ -24,14 +23,11 @@ impl Drop for Stop<'_> {
 #[test]
 #[ignore = "needs the released binaries: `cargo xtask test released`"]
 fn a_busy_fleet_moves_without_an_overlap_or_a_failed_job() {
-    let folder = std::env::var_os("LEASEHOLD_TEST_RELEASED").expect("run `cargo xtask test released`");
     let (redis, postgres) =
         (RedisServer::plain().expect("a server"), PostgresServer::plain().expect("a server"));
     let (bench, from, to) =
         (Bench::new(), redis.url(), format!("postgres://postgres@{}/postgres", postgres.addr()));
-    let program = Path::new(&folder).join(WITH_DETACHED).join("leasehold");
-    let old = Client { bench: &bench, program, version: WITH_DETACHED, url: from.clone(), env: &[] };
-    let new = Client { version: CURRENT, program: env!("CARGO_BIN_EXE_leasehold").into(), ..old.clone() };
+    let [old, new] = clients(&bench, &from);
     std::fs::write(bench.path("work"), WORK).expect("written");
     std::fs::write(bench.path("pipeline"), PIPELINE).expect("written");
 
@@ -43,12 +39,9 @@ fn a_busy_fleet_moves_without_an_overlap_or_a_failed_job() {
             .expect("a time")
     };
     let promised = end(&new);
-    assert!(new.ok(&["migrate", "plan", "--from", &from, "--to", &to]).stdout.contains("0.1.5"));
     let url = new.ok(&["migrate", "prepare", "--from", &from, "--to", &to]).stdout.trim().to_owned();
     let [old, new] = [old, new].map(|client| Client { url: url.clone(), ..client });
 
-    // The release's pipelines cannot use the migration URL. They use the source until they are upgraded.
-    let legacy = RwLock::new(Client { url: from.clone(), ..old.clone() });
     let pipeline = |client: &Client<'_>| {
         let mut shell = bench.program_around(&["sh", "-e", "pipeline", "shared"]);
         let ran = finish(shell.env("LEASEHOLD_STORE", &client.url).env("PROGRAM", &client.program));
@@ -58,7 +51,7 @@ fn a_busy_fleet_moves_without_an_overlap_or_a_failed_job() {
         client.ok(&["run", "-w", "50s", "shared", "-c", "sh work shared $LEASEHOLD_TOKEN"]);
     };
     let loops: [&(dyn Fn() + Sync); 4] =
-        [&|| job(&old), &|| job(&new), &|| pipeline(&new), &|| pipeline(&legacy.read().expect("no panic"))];
+        [&|| job(&old), &|| job(&new), &|| pipeline(&new), &|| pipeline(&old)];
     let (rounds, has_stopped) = ([(); 4].map(|()| AtomicU32::new(0)), AtomicBool::new(false));
     let long =
         [(&old, "long/old"), (&new, "long/new")].map(|(client, name)| client.start(&["--ttl", "9s"], name));
@@ -92,7 +85,6 @@ fn a_busy_fleet_moves_without_an_overlap_or_a_failed_job() {
             new.ok(&["migrate", action]);
             goes_on();
         }
-        *legacy.write().expect("no panic") = new.clone();
         assert_eq!(new.json(&["migrate", "finish", "-o", "json"])["stage"], "final");
         goes_on();
     });

@@ -1,9 +1,9 @@
-//! The calendar periods and keys of 5e4a0d5.
+//! Calendar periods and keys.
 
 use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-use super::{Client, SOON, assert_includes};
+use super::{Client, RELEASED, SOON, assert_includes};
 
 /// A zone in which it is about noon, so that no day ends during a test.
 pub(super) static ZONE: LazyLock<String> = LazyLock::new(|| {
@@ -29,7 +29,7 @@ fn shares_the_record(first: &Client<'_>, second: &Client<'_>, name: &str, one: &
         [runs(first, one), runs(second, one), runs(second, other), runs(first, other), runs(first, one)];
     assert_eq!(ran, [true, false, true, false, false], "{name}");
 
-    let by_age = if second.is_at_least(first.version) { [first, second] } else { [second, first] };
+    let by_age = if first.version == RELEASED { [first, second] } else { [second, first] };
     let [old, new] = by_age.map(|client| client.json(&["periods", name, "--json"])["finished"].take());
     for at in 0..2 {
         assert_includes(&new[at], &old[at]);
@@ -40,7 +40,7 @@ fn shares_the_record(first: &Client<'_>, second: &Client<'_>, name: &str, one: &
     assert_eq!([runs(first, one), runs(first, other)], [true, false], "{name} after a reset");
 }
 
-/// 5e4a0d5 keeps 200 keys. It still sees the latest ones, and its write makes the current version forget none.
+/// Beyond 200, a name's keys move to pages. Neither version misses or forgets a key that the other has recorded.
 pub(super) fn keeps_many_keys(old: &Client<'_>, new: &Client<'_>) {
     let runs = |client: &Client<'_>, key| {
         client.ok(&["run", "--once-for", key, "many", "echo", "ran"]).stdout == "ran\n"
@@ -55,6 +55,6 @@ pub(super) fn keeps_many_keys(old: &Client<'_>, new: &Client<'_>) {
         }
         client.shutdown(SOON).await;
     });
-    assert_eq!(["50", "249", "after"].map(|key| runs(old, key)), [false, false, true]);
+    assert_eq!(["before", "0", "249", "after"].map(|key| runs(old, key)), [false, false, false, true]);
     assert_eq!(["before", "0", "50", "after"].map(|key| runs(new, key)), [false; 4]);
 }

@@ -1,4 +1,4 @@
-//! The records that 4ac1830 introduced: queues, reader groups, semaphore limits, periods, and migration and quorum ids.
+//! Queues, readers, semaphore limits, periods, and migration and quorum ids.
 
 use leasehold_core::QueueEntry;
 
@@ -12,9 +12,7 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if matches!(first.store(), "redis" | "postgres") {
         keeps_an_idle_queue(first, second, &format!("{prefix}/idle"));
     }
-    if first.has_own_readers(second) {
-        takes_turns_with_readers(first, second, &format!("{prefix}/read"));
-    } else if first.has_readers() {
+    if first.has_readers() {
         shares_a_read_lock(first, second, &format!("{prefix}/read"));
     }
     shares_a_limit(first, second, &format!("{prefix}/limited"));
@@ -47,7 +45,7 @@ pub(super) fn serves_in_order(first: &Client<'_>, second: &Client<'_>, flags: &[
     end_in_order(queue([first, second], flags, name, 2));
 }
 
-/// Since 5e4a0d5, waiters in a long queue keep their entries by heartbeats outside it.
+/// Waiters in a long queue keep their entries by heartbeats outside it.
 fn keeps_an_idle_queue(first: &Client<'_>, second: &Client<'_>, name: &str) {
     let runs = queue([first, second], &[], name, 6);
     // An entry that nobody extends expires meanwhile.
@@ -64,24 +62,6 @@ fn shares_a_read_lock(first: &Client<'_>, second: &Client<'_>, name: &str) {
     first.exits(75, &["run", "-n", name, "true"]);
     let read = end(later);
     assert!(first.token(&[], name) > read);
-}
-
-/// A release takes native readers for a writer. Later readers do not pass it, and then join its group.
-fn takes_turns_with_readers(new: &Client<'_>, old: &Client<'_>, name: &str) {
-    let native = new.start(&["--shared"], name);
-    let token = native.token();
-    for mode in ["--shared", "-x"] {
-        old.exits(75, &["run", "-n", mode, name, "true"]);
-    }
-    let released = old.start(&["--shared"], name).refused();
-    if old.has_queue() {
-        new.wait_for_waiters(name, 1);
-        new.exits(75, &["run", "-n", "--shared", name, "true"]);
-    }
-    end(native);
-    assert!(released.token() > token);
-    assert_eq!(new.token(&["--shared"], name), released.token());
-    assert!(end(released) < new.token(&[], name));
 }
 
 fn shares_a_limit(first: &Client<'_>, second: &Client<'_>, name: &str) {

@@ -1,18 +1,14 @@
-//! A release's caller does not starve beside current clients that never leave a name free.
+//! The release's caller does not starve beside current clients that never leave a name free.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_testkit::boot_now;
 
-use super::{Client, SOON, WITH_LIMITS, finish};
+use super::{Client, SOON, finish};
 
 pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     let (old, new) = (&with_equal_chances(old), &with_equal_chances(new));
-    // Some releases know no queue on some stores.
     gets_a_turn("busy", (old, &[]), (new, &[]));
-    if !old.is_at_least(WITH_LIMITS) {
-        return;
-    }
     let permits = if old.has_queue() { "--permits=2" } else { "--permits=1" };
     gets_a_turn("busy-permits", (old, &["--limit=2", permits]), (new, &["--limit=2"]));
     if old.has_readers() {
@@ -23,10 +19,10 @@ pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     }
 }
 
-/// S3 has neither a queue nor notifications, so the first poll wins. In every version a waiter backs off to `poll_interval`, and at
+/// S3 and Azure have neither a queue nor notifications, so the first poll wins. A waiter backs off to `poll_interval`, and at
 /// the default it then loses most races to newcomers (`docs/faults/queue.md`).
 fn with_equal_chances<'a>(client: &Client<'a>) -> Client<'a> {
-    let query = if client.store() == "s3" { "&poll_interval=10ms" } else { "" };
+    let query = if matches!(client.store(), "s3" | "az") { "&poll_interval=10ms" } else { "" };
     Client { url: format!("{}{query}", client.url), ..client.clone() }
 }
 

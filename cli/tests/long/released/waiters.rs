@@ -1,4 +1,4 @@
-//! A queue with waiters of both versions: the current ones are named, and all keep their places.
+//! A queue with waiters of both versions: all are named, and keep their places.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use leasehold_testkit::eventually;
 use super::{Client, LABEL, SOON};
 
 const NAME: &str = "mixed-queue";
-/// By then every waiter has rewritten its entry since the current ones were named.
+/// By then every waiter has rewritten its entry since it was named.
 const REWRITTEN: Duration = Duration::from_secs(5);
 
 pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
@@ -30,10 +30,8 @@ pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     });
     runtime.block_on(client.shutdown(SOON));
     assert_eq!(listed.len(), line.len(), "{listed:?}");
-    for (seen, (client, label)) in listed.iter().zip(line) {
-        // In some stores, an entry has always had its waiter's label.
-        let is_unnamed = client.version == old.version && seen.label.is_none();
-        assert!(is_unnamed || seen.label.as_deref() == Some(label), "{listed:?}");
+    for (seen, (_, label)) in listed.iter().zip(line) {
+        assert_eq!(seen.label.as_deref(), Some(label), "{listed:?}");
         assert_eq!(seen.mode, HoldMode::Exclusive);
     }
 

@@ -80,7 +80,7 @@ fn every_script_and_page_outdates_the_results_that_use_it() {
             "backend-redis/src/*.lua",
             "tests backend-redis/conformance/redis,endurance,campaigns cli/long/rounds_redis,python",
         ),
-        ("backend-sqlite/src/*.sql", "mutants backend-sqlite/mutants,tests leasehold/it/facade,pages,api"),
+        ("backend-sqlite/src/*.sql", "mutants backend-sqlite/mutants,tests leasehold/it/facade,pages"),
         ("backend-postgres/src/*.sql", "setups leasehold/setup_conformance/quorum-mixed,incidents,wheel"),
         ("*.md", "pages,tests xtask/it/book"),
     ];
@@ -99,10 +99,11 @@ fn every_page_that_a_python_test_names_is_declared() {
     for file in TREE.below("python/tests") {
         let text = std::fs::read_to_string(root().join(file)).unwrap_or_default();
         for page in text.split('"').filter(|string| is_page(string)) {
-            assert!(
-                is_in(file, "python/tests/full") && declared.contains(&*format!("docs/{page}")),
-                "{file}: {page}"
-            );
+            let is_declared = match is_in(file, "python/tests/full") {
+                true => declared.contains(&*format!("docs/{page}")),
+                false => inputs("python").contains(page),
+            };
+            assert!(is_declared, "{file}: {page}");
             count += 1;
         }
     }
@@ -114,14 +115,14 @@ fn an_edit_outdates_its_readers_and_spares_the_others() {
     #[rustfmt::skip]
     let edits = [
         // Through a symbolic link, as documentation and in a harness.
-        ("docs/stores/redis.md", "doctests backend-redis/lib,rustdoc,tests backend-redis/conformance/redis", "tests cli/it/admin,api,campaigns cli/long/rounds_redis"),
-        ("docs/guides/steps.md", "doctests leasehold/lib", "build,doctests cli/lib,python,long,campaigns,mutants,sim,api,released,endurance"),
+        ("docs/stores/redis.md", "doctests backend-redis/lib,rustdoc,tests backend-redis/conformance/redis", "tests cli/it/admin,campaigns cli/long/rounds_redis"),
+        ("docs/guides/steps.md", "doctests leasehold/lib", "build,doctests cli/lib,python,long,campaigns,mutants,sim,released,endurance"),
         ("README.md", "doctests leasehold/lib,packages", "long,endurance"),
         // By one module, and through a helper that only some modules call.
         ("docs/guides/cron.md", "tests cli/servers/cron_page,long cli/long/kubernetes_pages", "tests cli/servers/etcd,campaigns cli/long/rounds_redis,released"),
         ("docs/guides/pipelines.md", "tests cli/it/detached,long cli/long/detached,long cli/long/pipelines_page", "tests cli/it/admin,campaigns cli/long/rounds_redis"),
         // At run time.
-        ("docs/reference/exit-codes.md", "tests cli/lib,tests cli/it/codes", "tests cli/it/admin,api,python"),
+        ("docs/reference/exit-codes.md", "tests cli/lib,tests cli/it/codes", "tests cli/it/admin,python"),
         ("docs/faults/clean-up.md", "tests lock-core/it/garbage", "tests lock-core/it/locks,shuttle"),
         ("docs/timeline.svg", "long cli/long/history", "tests cli/it/admin"),
         ("docs/top.svg", "long cli/long/top_picture", "tests cli/it/admin"),

@@ -36,7 +36,7 @@ pub(crate) const PLAN: &[Part] = &[
         own("cli *.md */examples/*"),
     ]).by(parts::pages),
     part("python", Default, 30, "the Python package: ruff, mypy, and pytest on real servers", &[
-        Row { tests: &["python"], ..own("python python/tests cli") },
+        Row { tests: &["python"], ..own("python python/tests cli dev/frozen/python.md") },
     ]).by(python::default_tier).per_package().python(),
     part("python-full", Full, 45, "the Python package under gunicorn, Celery and Django, beside Rust and CLI holders, and forked on every store", &[
         Row { tests: &["python"], ..own("python python/tests cli leasehold/examples docs/guides/python.md docs/reference/python-api.md docs/guides/django.md") },
@@ -79,13 +79,9 @@ pub(crate) const PLAN: &[Part] = &[
     ]),
     part("sim", Full, 30, "deterministic simulation of client, watchdog and locks", &[own("dev/sim")]).by(parts::sim),
     part("shuttle", Full, 6, "the core's races under a randomised scheduler", &[own("lock-core")]).by(parts::shuttle),
-    part("api", Full, 30, "the public API and Cargo features of each release are still there", &[
-        own("cli fence-http"),
-    ]).by(parts::api),
-    part("released", Full, 30, "each release's binary beside the current one, on every store; needs the git history", &[
+    part("released", Full, 30, "the last release's binary beside the current one, on every store; needs the git history", &[
         // Each test waits for most of its time.
         Row { args: "--test-threads=4", reads: "dev/xtask", ..ignored(&["cli/long/released"], Alone) },
-        own("python"),
     ]).by(parts::released).conda(),
     part("endurance", Full, 75, "each store far away, crowded, out of order and after many names; takes a filter", &[
         Row { build: Optimised, cases: EnduranceWithout(&["jitter distant"]), ..tests(&[NETWORK_STORES], Turns) },
