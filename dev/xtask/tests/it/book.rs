@@ -97,24 +97,13 @@ fn a_broken_link_is_found() {
     assert_eq!(found.len(), 2, "{found:?}");
 }
 
-/// A page that only links to its successor. The description of the released Python package names it.
-const MOVED_PAGE: &str = "docs/python.md";
-
-#[test]
-fn the_pages_that_releases_name_still_lead_somewhere() {
-    assert_eq!(links(&support::read(MOVED_PAGE)), ["guides/python.md"]);
-    // The Redis backend of 0.1.0 refers to this file when a permission is missing.
-    assert!(support::read("backend-redis/docs.md").contains("## Setup and permissions"));
-}
-
 #[test]
 fn the_contents_have_every_page_of_the_book() {
     let book = root().join("docs");
     let contents = std::fs::read_to_string(book.join("SUMMARY.md")).expect("readable");
     let listed: Vec<PathBuf> = links(&contents).iter().map(|link| book.join(link)).collect();
     for page in pages().into_iter().filter(|page| page.starts_with(&book)) {
-        let is_content = !page.ends_with("SUMMARY.md") && page != root().join(MOVED_PAGE);
-        assert!(!is_content || listed.contains(&page), "{}: not listed", page.display());
+        assert!(page.ends_with("SUMMARY.md") || listed.contains(&page), "{}: not listed", page.display());
     }
 }
 
