@@ -4,7 +4,9 @@ use std::sync::{Arc, mpsc};
 use std::task::{Context, Wake, Waker};
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Attempt, Contention, LeaseBackend, LeaseClient, Settings, Wait};
+use leasehold_core::{
+    AcquireRequest, Attempt, Contention, LeaseBackend, LeaseClient, Settings, Wait, queue_ticket,
+};
 use leasehold_redis::{Protocol, RedisBackend};
 use leasehold_testkit::proxy::{Action, Direction, When};
 use leasehold_testkit::redis::RedisOptions;
@@ -29,6 +31,14 @@ fn for_long() -> Contention {
 
 async fn woken_within(waiter: &mut Box<dyn leasehold_core::Waiter>, bound: Duration) -> bool {
     tokio::time::timeout(bound, waiter.wait(&for_long())).await.is_ok()
+}
+
+/// Sends what a release of `n` sends to the inbox of the waiter for `wanted`, and leaves the name held.
+fn notify(fixture: &Fixture, wanted: &AcquireRequest) {
+    let message = queue_ticket(&wanted.owner) + key("n", 'c').trim_end_matches('c');
+    for inbox in fixture.server.must(["PUBSUB", "CHANNELS", "lh:default:{\\?*"]).items() {
+        fixture.server.must(["PUBLISH", &inbox.text().expect("a name"), &message]);
+    }
 }
 
 /// RESP2 and RESP3: a release in another client wakes the waiter, once for each.
@@ -194,7 +204,8 @@ async fn a_silent_subscription_is_made_anew() {
         Fixture::with(RedisOptions::new(), |config| config.op_timeout = Duration::from_millis(500)).await;
     let rival = fixture.rival().await;
     grant(&rival, "n", TTL).await;
-    let mut waiter = fixture.backend.waiter(&request("n", TTL)).await.expect("subscribed");
+    let wanted = request("n", TTL);
+    let mut waiter = fixture.backend.waiter(&wanted).await.expect("subscribed");
     fixture.proxy.half_open(leasehold_testkit::proxy::Peer::Server);
     assert!(woken_within(&mut waiter, TTL).await, "nobody noticed");
     assert_eq!(fixture.proxy.counts().half_open, 2, "the danger was there: for calls, and for notifications");
@@ -204,7 +215,7 @@ async fn a_silent_subscription_is_made_anew() {
     .await;
     while woken_within(&mut waiter, Duration::from_millis(700)).await {}
     until("notified again", SOON, async || {
-        fixture.server.must(["PUBLISH", &key("n", 'c'), ""]);
+        notify(&fixture, &wanted);
         woken_within(&mut waiter, Duration::from_millis(200)).await.then_some(())
     })
     .await;
@@ -271,7 +282,7 @@ async fn a_waker_may_call_the_backend() {
         let mut waiting = waiter.wait(&seen);
         assert!(waiting.as_mut().poll(cx).is_pending());
         match what {
-            "released" => drop(fixture.server.must(["PUBLISH", &key("n", 'c'), ""])),
+            "released" => notify(&fixture, &wanted),
             _ => drop(fixture.proxy.cut()),
         }
         woken.recv_timeout(SOON).expect(what);
