@@ -427,7 +427,7 @@ mod tests {
         send_instruction(
             &a,
             Instruction::Start { times, signal: 15, caller: Caller::default(), group: None, progress: 3 },
-            &[file.as_fd(), a.as_fd(), b.as_fd()],
+            &[file.as_fd(), a.as_fd(), b.as_fd(), file.as_fd()],
         )
         .expect("sent");
         let Received::Message(_, mut descriptors) = receive_instruction(&b) else { panic!("a message") };
