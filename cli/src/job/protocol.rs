@@ -61,8 +61,6 @@ pub(crate) enum Instruction {
     Terminate { kill_at: BootTime },
     /// SIGKILL now.
     Kill,
-    /// The command was told to stop, so what it has left is no work to wait for.
-    Tidy,
 }
 
 /// What happens to processes that the command left behind.
@@ -152,7 +150,6 @@ impl Instruction {
             Instruction::Forward(signal) => encode(3, &[word(signal)]),
             Instruction::Terminate { kill_at } => encode(4, &[kill_at.as_nanos()]),
             Instruction::Kill => encode(5, &[]),
-            Instruction::Tidy => encode(6, &[]),
         }
     }
 
@@ -172,7 +169,6 @@ impl Instruction {
             3 => Instruction::Forward(small(number(0))),
             4 => Instruction::Terminate { kill_at: time(0) },
             5 => Instruction::Kill,
-            6 => Instruction::Tidy,
             _ => return None,
         })
     }

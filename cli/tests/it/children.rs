@@ -100,6 +100,21 @@ fn a_command_that_fails_or_is_stopped_starts_no_wait() {
 }
 
 #[test]
+fn a_signal_after_the_command_cuts_its_work_short_however_late_the_wrapper_is() {
+    let bench = Bench::new();
+    let script = "(while [ -e /proc/$$ ]; do sleep 0.02; done; echo >alone; exec sleep 600) &
+        echo >up; until [ -e go ]; do sleep 0.02; done";
+    let run = bench.start(&["j", "-c", script]);
+    bench.written("up");
+    assert!(run.freeze());
+    std::fs::write(bench.path("go"), "").expect("own directory");
+    bench.written("alone");
+    assert!(run.signal(Signal::TERM) && run.thaw());
+    let ran = finish_started(run);
+    assert_eq!(ran.code, 143, "{ran:?}");
+}
+
+#[test]
 fn work_that_ends_with_a_frozen_guardian_is_no_success() {
     let bench = Bench::new();
     let run = bench.start(&[

@@ -283,10 +283,6 @@ impl Guardian {
             Instruction::Forward(signal) => self.forward(signal),
             Instruction::Terminate { kill_at } => self.stop(kill_at),
             Instruction::Kill => self.kill(),
-            Instruction::Tidy => {
-                self.wait = None;
-                self.leave();
-            }
         }
     }
 
@@ -386,7 +382,7 @@ impl Guardian {
                 cut_off.or(status.terminating_signal().filter(|signal| self.forwarded.contains(signal)));
         });
         self.see_end(ended, children != Children::None);
-        if let Some(signal) = cut_off.filter(|_| self.wait.is_some()) {
+        if let Some(signal) = cut_off {
             self.tell(&Report::Killed { signal });
         }
         if let Some(signal) = self.tree.take_stop() {

@@ -54,9 +54,11 @@ impl Guardian {
     /// The command has ended, and has left processes.
     pub(super) fn begin_wait(&mut self, command: Pid, status: WaitStatus) {
         let is_running = self.phase == Phase::Running;
+        // As after `trap 'exit 0' TERM; sleep infinity & wait`: the run keeps that exit code, and records nothing.
+        let was_stopped = self.deadline.as_ref().is_some_and(|file| file.has(Flag::Stopping));
         let waits = match self.awaited {
             Awaited::Nobody => false,
-            Awaited::Work => is_running && status.exit_status() == Some(0),
+            Awaited::Work => is_running && !was_stopped && status.exit_status() == Some(0),
             Awaited::Everybody => true,
         };
         if !waits {

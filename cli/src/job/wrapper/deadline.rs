@@ -66,20 +66,24 @@ impl DeadlineFile {
     pub(crate) fn raise(&self, flag: Flag) {
         let _ = self.0.write_all_at(&[1], flag as u64);
     }
+
+    pub(crate) fn has(&self, flag: Flag) -> bool {
+        read(&self.0, flag as u64) == Some([1])
+    }
 }
 
 /// The file of the run around this process. It stays readable if the wrapper dies after it was opened.
 #[derive(Debug)]
-pub(crate) struct EnclosingRun(Option<File>);
+pub(crate) struct EnclosingRun(Option<DeadlineFile>);
 
 impl EnclosingRun {
     pub(crate) fn open() -> Self {
-        EnclosingRun(crate::context::job_env::token_of_job().ok().and_then(open))
+        EnclosingRun(crate::context::job_env::token_of_job().ok().and_then(open).map(DeadlineFile))
     }
 
     /// False if there is no run, or its file cannot be read.
     pub(crate) fn has(&self, flag: Flag) -> bool {
-        self.0.as_ref().and_then(|file| read(file, flag as u64)) == Some([1])
+        self.0.as_ref().is_some_and(|file| file.has(flag))
     }
 }
 

@@ -318,11 +318,7 @@ impl<'a> Supervisor<'a> {
                 self.watch.ended(JobEnd::Unguarded(Errno::from_raw_os_error(errno)), now);
             }
             Report::TimeOver => self.time_over(),
-            Report::Waiting => {
-                self.waits_for_children = true;
-                // A signal to the whole group may have ended the command before this process has taken it.
-                self.forward();
-            }
+            Report::Waiting => self.waits_for_children = true,
             Report::Exited { code } => {
                 self.command_ended(JobEnd::Exited(u8::try_from(code).unwrap_or(u8::MAX)));
             }
@@ -331,9 +327,7 @@ impl<'a> Supervisor<'a> {
                 self.lease.mark_cut_off();
                 match &mut self.child_wait {
                     Some(wait) => wait.note_stop(signal),
-                    None if self.watch.job().is_none() => self.command_ended(JobEnd::Killed(signal)),
-                    // Sent before the guardian heard that the wait is called off.
-                    None => {}
+                    None => self.command_ended(JobEnd::Killed(signal)),
                 }
             }
             Report::Left { step, count, who } => {
@@ -368,11 +362,6 @@ impl<'a> Supervisor<'a> {
     /// The command's first process has ended.
     fn command_ended(&mut self, job: JobEnd) {
         if !self.waits_for_children {
-            return self.ended(job);
-        }
-        if self.awaited == Awaited::Work && super::stop::is_requested() {
-            // As after `trap 'exit 0' TERM; sleep infinity & wait`. It keeps its exit code, and nothing is recorded.
-            self.guardian.instruct(Instruction::Tidy);
             return self.ended(job);
         }
         self.child_wait = Some(ChildWait::after(job));
