@@ -23,16 +23,15 @@ fn a_mistaken_name_is_refused_without_its_password() {
     }
 }
 
-/// A store with a detached lease under each of [`MISTAKES`], and their tokens.
-fn stored() -> (Bench, [String; 3]) {
-    let bench = Bench::new();
-    let tokens =
-        ["a", "b", "c"].map(|name| bench.ran(&["acquire", name, "--for", "1h"]).stdout.trim().to_owned());
+/// Stores a detached lease under each of [`MISTAKES`], and returns their tokens.
+fn store_mistakes(bench: &Bench, url: &str) -> [String; 3] {
+    let acquire = |name| succeed(bench, &["--store", url, "acquire", name, "--for", "1h"]).trim().to_owned();
+    let tokens = ["a", "b", "c"].map(acquire);
     bench.alter(
         "UPDATE leasehold_leases SET name = CASE name
              WHEN 'a' THEN 'redis://u:hunter2@h' WHEN 'b' THEN 'j ' WHEN 'c' THEN char(160) || 'j' ELSE name END",
     );
-    (bench, tokens)
+    tokens
 }
 
 #[track_caller]
@@ -44,7 +43,8 @@ fn succeed(bench: &Bench, args: &[&str]) -> String {
 
 #[test]
 fn a_stored_mistake_can_be_inspected_and_freed() {
-    let (bench, [a, b, c]) = stored();
+    let bench = Bench::new();
+    let [a, b, c] = store_mistakes(&bench, &bench.url());
     let [url, trailing, leading] = MISTAKES;
     assert_eq!(bench.token(url), a);
     succeed(&bench, &["check", trailing, "--token", &b]);
@@ -63,11 +63,13 @@ fn a_stored_mistake_can_be_inspected_and_freed() {
 
 #[test]
 fn a_stored_mistake_is_migrated() {
-    let (bench, tokens) = stored();
+    let bench = Bench::new();
+    bench.assert_free("used");
     let target = format!("sqlite://{}", bench.path("target.db"));
     let prepared = succeed(&bench, &["migrate", "prepare", "--from", &bench.url(), "--to", &target]);
     let url = prepared.split_whitespace().find(|word| word.contains("migrate:?")).expect("the URL");
     let url = url[url.find("migrate:?").expect("found")..].trim_end_matches('\'');
+    let tokens = store_mistakes(&bench, url);
     succeed(&bench, &["--store", url, "migrate", "start"]);
     succeed(&bench, &["--store", url, "migrate", "finish"]);
     for (name, token) in MISTAKES.into_iter().zip(tokens) {

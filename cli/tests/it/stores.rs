@@ -20,8 +20,10 @@ fn a_wrong_store_is_a_matter_of_configuration_wherever_it_came_from() {
         ("sqlite:x.db?busy_timeout=soon", "busy_timeout"),
         ("sqlite:", "names no file"),
         ("sqlite::memory:", "memory://"),
+        ("sqlite://:memory:", "memory://"),
         ("sqlite:x.db#y", "%23"),
-        ("memory://a/b", "memory://name"),
+        ("sqlite:dir/", "give the path of a file"),
+        ("memory://a/b", "memory://"),
         ("prod", "no store has this name"),
     ] {
         let flag = bench.ran(&["--store", url, "run", "j", "--", "touch", "ran"]);

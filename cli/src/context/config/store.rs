@@ -177,7 +177,10 @@ pub(super) fn relative_to(text: String, dir: &Path) -> String {
 
 /// The same URL, with its relative paths starting at `dir`.
 fn with_paths_under(text: &str, dir: &Path) -> Option<String> {
-    let under = |path: &Path| encoded(dir.join(path).components().collect::<PathBuf>().as_os_str());
+    let under = |path: &Path| match dir.join(path) {
+        joined if joined.is_absolute() => encoded(std::path::absolute(&joined).unwrap_or(joined).as_os_str()),
+        relative => encoded(relative.as_os_str()),
+    };
     let (text, url) = canonical(text).ok()?;
     let mut out = match url.scheme() {
         "migrate" => {
@@ -187,7 +190,11 @@ fn with_paths_under(text: &str, dir: &Path) -> Option<String> {
             });
             return Some(migration_text(&url, &from?, &to?));
         }
-        scheme if url.names_file() => format!("{scheme}://{}", under(&url.file_path().ok()?)),
+        scheme if url.names_file() => {
+            // SQLite refuses its word for memory only at the start of a path.
+            let is_file = |path: &PathBuf| path.is_absolute() || !path.to_string_lossy().contains(":memory:");
+            format!("{scheme}://{}", under(&url.file_path().ok().filter(is_file)?))
+        }
         _ => text.split('?').next()?.to_owned(),
     };
     let described = |name: &str| url.descriptor()?.parameter(name);
