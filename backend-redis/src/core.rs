@@ -86,6 +86,8 @@ pub(crate) struct Store {
     shared: Arc<Link>,
     /// Whether neither a restart nor a failover forgets what was told.
     is_replicated: AtomicBool,
+    /// Whether the server was nearly full when idle connections were last dropped. Other waiters decide by it meanwhile.
+    was_crowded: AtomicBool,
     /// Whether the server refuses a script the keys that it has not declared, as some providers do.
     pub(crate) needs_declared_keys: AtomicBool,
     /// Until when a lease that was granted or renewed here may last, on the boot clock in µs.
@@ -136,6 +138,7 @@ impl Store {
             calls: PerRuntime::default(),
             shared: Arc::default(),
             is_replicated: AtomicBool::new(false),
+            was_crowded: AtomicBool::new(false),
             needs_declared_keys: AtomicBool::new(false),
             holds_until: AtomicU64::new(0),
             next_drop: AtomicU64::new(0),
@@ -301,9 +304,10 @@ impl Store {
         self.now().as_micros() >= self.holds_until.load(Ordering::Relaxed)
     }
 
-    /// Whether the server was near its `maxclients` when the connection of renewals was opened.
+    /// Whether the server was near its `maxclients` when the connection of renewals was last opened.
     pub(crate) fn is_crowded(&self) -> bool {
-        self.renewals.open_wire().is_some_and(|wire| wire.server.is_crowded())
+        let wire = self.renewals.open_wire();
+        wire.map_or_else(|| self.was_crowded.load(Ordering::Relaxed), |wire| wire.server.is_crowded())
     }
 
     /// Without leases, lets go of all connections but that of the subscriptions. Calls open them again.
@@ -313,6 +317,7 @@ impl Store {
         }
         let now = self.now().as_micros();
         if !self.hub.has_waiters() {
+            self.was_crowded.store(self.is_crowded(), Ordering::Relaxed);
             self.renewals.let_go();
         } else if now < self.next_drop.load(Ordering::Relaxed) {
             return;

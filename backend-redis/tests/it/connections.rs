@@ -25,6 +25,12 @@ fn wait(fixture: &Fixture) -> JoinHandle<Lease> {
     })
 }
 
+/// A server that is nearly full with a single connection. A backend opens its two at once, and the one that counts the
+/// server's clients may be the first.
+async fn nearly_full() -> Fixture {
+    Fixture::with(RedisOptions::new().config("maxclients", "8"), |_| {}).await
+}
+
 async fn keeps(fixture: &Fixture, connections: usize) {
     until("the connections are as expected", SOON, async || {
         (fixture.proxy.connections() == connections).then_some(())
@@ -49,7 +55,7 @@ async fn a_waiter_keeps_one_connection_and_needs_no_other_for_its_lease() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiter_keeps_no_connection_to_a_server_that_is_nearly_full() {
-    let fixture = Fixture::with(RedisOptions::new().config("maxclients", "9"), |_| {}).await;
+    let fixture = nearly_full().await;
     let rival = fixture.rival().await;
     let held = grant(&rival, "n", TTL).await;
     let waiting = wait(&fixture);
@@ -58,9 +64,21 @@ async fn a_waiter_keeps_no_connection_to_a_server_that_is_nearly_full() {
     waiting.await.expect("no panic").release().await.expect("released");
 }
 
+/// One waiter's poll closes the backend's connections between another's refusal and its wait.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_waiter_keeps_no_connection_to_a_server_that_is_nearly_full() {
+    let fixture = nearly_full().await;
+    grant(&fixture.rival().await, "n", TTL).await;
+    let seen = refusal(&fixture.backend, "n", TTL).await;
+    fixture.backend.waiter(&request("n", TTL)).await.expect("it polls").wait(&seen).await;
+    keeps(&fixture, 0).await;
+    let _second = fixture.backend.waiter(&request("n", TTL)).await.expect("it polls");
+    assert_eq!(fixture.proxy.connections(), 0);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_make_way_for_a_writer_that_keeps_no_connection() {
-    let fixture = Fixture::with(RedisOptions::new().config("maxclients", "9"), |_| {}).await;
+    let fixture = nearly_full().await;
     let rival = fixture.rival().await;
     let held = granted(&rival, &reading("n", TTL)).await;
     let waiting = join_line(&rival, &LeaseClient::new(fixture.backend.clone(), &fixture.watchdog), 1).await;
