@@ -105,3 +105,19 @@ impl Walk {
         self.is_resting = true;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_released_position_is_read_whole() {
+        let text = concat!(
+            r#"{"records":{"cursor":"","after":"leasehold:once/n122","has_removed":true,"is_resting":false,"#,
+            r#""unix_ms":1799518643008,"rest_ms":0},"names":{"cursor":"n2831","after":"","has_removed":true,"#,
+            r#""is_resting":false,"unix_ms":1799518643008,"rest_ms":0},"clock_ms":[0,1799518643008]}"#,
+        );
+        let position: Position = serde_json::from_str(text).expect("a position");
+        assert_eq!(serde_json::to_string(&position).expect("JSON"), text);
+    }
+}
