@@ -16,14 +16,18 @@ pub(super) fn is_read(writer: &Client<'_>, reader: &Client<'_>, prefix: &str) ->
     let [released, unused, mark, values, kept, batch, recorded] =
         &names.map(|name| format!("{prefix}/{name}"));
     let steps = ["run", "--steps", "today", batch, "sh", "-c", STEPS, "sh", prefix];
-    let histories = ["auto", &format!("{prefix}.jsonl")];
+    let file = format!("{prefix}.jsonl");
+    // Without a table, `auto` is a local file for each store, which the release does not look for.
+    let shares_auto =
+        writer.version == RELEASED || matches!(writer.store(), "sqlite" | "postgres" | "advisory");
+    let histories: &[&str] = if shares_auto { &[&file, "auto"] } else { &[&file] };
 
     writer.ok(&["epoch", "raise"]);
     let token = writer.token(&[], released);
     writer.ok(&["fence", mark, "--token", &token.to_string()]);
     put_value(writer, values, token);
     writer.exits(1, &steps);
-    for history in histories {
+    for &history in histories {
         writer.token(&["--history", history, "--owner", LABEL], recorded);
     }
     // Last, because it expires.
@@ -43,7 +47,7 @@ pub(super) fn is_read(writer: &Client<'_>, reader: &Client<'_>, prefix: &str) ->
     std::fs::write(reader.bench.path(&format!("{prefix}.repaired")), "").expect("written");
     assert_eq!(reader.ok(&steps).stdout, "output\n");
     assert_eq!(reader.bench.written(&format!("{prefix}.first")), "ran", "a finished step ran again");
-    for history in histories {
+    for &history in histories {
         continues_the_history(writer, reader, recorded, history);
     }
 
