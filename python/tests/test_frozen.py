@@ -6,7 +6,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-
 from support import run
 
 FROZEN = Path(__file__).resolve().parents[2] / "dev/frozen/python.md"
