@@ -21,7 +21,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use leasehold_testkit::azurite::{self, AzuriteServer};
+use leasehold_testkit::azurite::{ACCOUNT, AzuriteServer, CONTAINER, KEY};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::kubernetes::KubeServer;
 use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
@@ -130,8 +130,12 @@ fn mongodb() {
 #[test]
 #[ignore = "needs the released binaries: `cargo xtask test released`"]
 fn azure() {
-    let server = AzuriteServer::start().expect("a server");
-    check(&azurite::url(server.addr(), "app"));
+    let (server, scratch) = (AzuriteServer::start().expect("a server"), Scratch::new());
+    // `migrate prepare` prints no URL that contains a key.
+    let key = scratch.join("key");
+    std::fs::write(&key, KEY).expect("written");
+    let query = format!("endpoint=http://{}/{ACCOUNT}&skew=0&password_file={}", server.addr(), key.display());
+    check(&format!("az://{ACCOUNT}@{CONTAINER}/app?{query}"));
 }
 
 /// The release's binary and the current one, on the store at `url`.
