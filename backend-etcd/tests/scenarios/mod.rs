@@ -182,9 +182,7 @@ pub async fn renewal_after_a_wipe() {
 }
 
 fn force(name: &str, token: Token, keep_for: Duration) -> ForceRelease {
-    let request =
-        ForceRelease::new(crate::support::name(name), token, "an operator", "stuck", keep_for, now());
-    request
+    ForceRelease::new(crate::support::name(name), token, "an operator", "stuck", keep_for, now())
 }
 
 async fn is_kept(rival: &EtcdBackend, text: &str) -> bool {

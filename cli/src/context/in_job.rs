@@ -1,7 +1,7 @@
 //! How `check`, `fence` and `step` reach the store. Inside a job they outlast every outage that the job's lease outlasts.
 
 use leasehold::backend::Retry;
-use leasehold::{Clock, LeaseClient, SystemClock, Watchdog};
+use leasehold::{Clock, LeaseClient, SystemClock, Token, Watchdog};
 use serde_json::json;
 
 use crate::context::config::Store;
@@ -13,22 +13,24 @@ use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Reporter;
 
 /// A command that a job may run.
-pub(crate) struct InJob<'a, F> {
+pub(crate) struct InJob<'a> {
     target: Target<'a>,
     reporter: Reporter,
     /// None outside a job, and under an explicit `--op-timeout`.
     retry: Option<Retry>,
-    has_lease_ended: F,
+    token: Token,
+    has_passed: fn(Token) -> bool,
 }
 
-impl<'a, F: Fn() -> bool> InJob<'a, F> {
-    pub(crate) fn new(target: Target<'a>, quiet: bool, has_lease_ended: F) -> Self {
+impl<'a> InJob<'a> {
+    /// `has_passed` tells whether the deadline of the job that holds `token` has passed.
+    pub(crate) fn new(target: Target<'a>, quiet: bool, token: Token, has_passed: fn(Token) -> bool) -> Self {
         let retry = job_env::ttl().filter(|_| !target.is_timeout_given).map(|ttl| match target.store {
             // The run has reached this store with these permissions, so a failure is no mistake in the setup.
             None => Retry::of_connection(OUTAGE_MAX.max(ttl)).through_denials(),
             Some(_) => Retry::of_connection(ttl),
         });
-        InJob { target, reporter: Reporter::new(quiet, false, false), retry, has_lease_ended }
+        InJob { target, reporter: Reporter::new(quiet, false, false), retry, token, has_passed }
     }
 
     /// Connects, runs `work`, which must be safe to repeat, and closes the store.
@@ -64,7 +66,7 @@ impl<'a, F: Fn() -> bool> InJob<'a, F> {
             };
             let (now, is_new) = (SystemClock.now(), retry.failing_since().is_none());
             let Some(next) = retry.next(failure.setback, tried, now) else { return Err(failure) };
-            if (self.has_lease_ended)() {
+            if (self.has_passed)(self.token) {
                 let message = format_args!(
                     "the job's lease has ended during an outage ({}). Stop the work",
                     failure.message

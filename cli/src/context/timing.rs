@@ -16,14 +16,6 @@ const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// The name that they read.
 const PROBED: &str = "leasehold:probe";
 
-/// [`ask_store`] on the selected store.
-pub(crate) fn ask(
-    target: Target<'_>,
-    work: impl AsyncFnOnce(&LeaseClient) -> Result<Ending, Failure>,
-) -> Result<Ending, Failure> {
-    ask_store(&target.resolve()?, target, async |client, _| work(client).await)
-}
-
 /// Runs a command of a few requests, and fails if one takes longer than the operation timeout. An explicit `--op-timeout`
 /// limits all of them together.
 pub(crate) fn ask_store(

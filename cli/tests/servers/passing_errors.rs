@@ -53,7 +53,8 @@ fn commands_of_a_job_in_an_outage(options: &[&str], store_returns: bool) -> [Str
     let job = r#"echo >on; until [ -e go ]; do sleep 0.05; done
         for c in check "fence j" "step j s -- true"; do ("$PROGRAM" $c 2>"${c%% *}.said"; echo $? >"${c%% *}") & done; wait"#;
     let mut run = bench.program();
-    run.env("PROGRAM", run.get_program().to_owned()).args(["--store", &server.url_at(proxy.addr(), None)]);
+    let program = run.get_program().to_owned();
+    run.env("PROGRAM", program).args(["--store", &server.url_at(proxy.addr(), None)]);
     let run = Proc::spawn(run.args(["run", "--steps", "s"]).args(options).args(["j", "-c", job]))
         .expect("it starts");
     bench.written("on");
