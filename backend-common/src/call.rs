@@ -328,7 +328,8 @@ impl Unserved {
 
     /// The error of the operation `op`, which has no effect.
     pub fn error(self, errors: Errors, op: &'static str) -> BackendError {
-        errors.refused(op, self.kind(), self.to_string())
+        let error = errors.refused(op, self.kind(), self.to_string());
+        if matches!(self, Unserved::Overloaded) { error.with_overload() } else { error }
     }
 }
 

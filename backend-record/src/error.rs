@@ -28,6 +28,7 @@ enum Cause {
     },
     ConnectionLimit,
     Interrupted,
+    Overloaded,
     /// The client was rejected whatever it asked for, as during a restart or a rotation of credentials.
     Rejected,
 }
@@ -65,7 +66,8 @@ impl StoreError {
     }
 
     pub(crate) fn unserved(why: Unserved) -> Self {
-        Self::refused(why.kind(), why.to_string())
+        let cause = matches!(why, Unserved::Overloaded).then_some(Cause::Overloaded);
+        StoreError { cause, ..Self::refused(why.kind(), why.to_string()) }
     }
 
     pub(crate) fn is_throttled(&self) -> bool {
@@ -122,6 +124,7 @@ impl StoreError {
         let error = BackendError::new(self.kind, effect, store, op, self.message);
         let error = match self.cause {
             Some(Cause::ConnectionLimit) => error.with_connection_limit(),
+            Some(Cause::Overloaded) => error.with_overload(),
             Some(Cause::Rejected) => error.with_refused_connection(),
             Some(Cause::Throttled { .. } | Cause::Interrupted) | None => error,
         };

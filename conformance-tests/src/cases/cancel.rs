@@ -129,7 +129,8 @@ pub(crate) async fn unknown_outcome_is_cleaned_up(bench: Bench) -> Result<(), Fa
     let name = bench.name();
     a.store.set_times(Op::Acquire, Fate::BreakReply, 1);
     let settings = a.settings().ttl(a.long_ttl());
-    let error = a.client.try_acquire(&name, &settings).await.err();
+    // Without the limit, the try would ask again.
+    let error = a.client.try_acquire(&name, &settings.clone().outage_limit(Duration::ZERO)).await.err();
     let unknown = error.as_ref().and_then(AcquireError::backend).map(|e| e.effect());
     check!(unknown == Some(Effect::Unknown), "expected an error with `Effect::Unknown`, got {error:?}");
     becomes_free(&bench, &b, &name, Bench::OPERATION_TIMEOUT).await?;
@@ -372,7 +373,8 @@ pub(crate) async fn exit_waits_for_the_undo_of_an_unknown_outcome(bench: Bench) 
     let name = bench.name();
     a.store.set_times(Op::Acquire, Fate::BreakReply, 1);
     a.store.set(Op::Release, Fate::Refuse);
-    let error = a.client.try_acquire(&name, &a.settings().ttl(a.long_ttl())).await.err();
+    let settings = a.settings().ttl(a.long_ttl()).outage_limit(Duration::ZERO);
+    let error = a.client.try_acquire(&name, &settings).await.err();
     check!(error.is_some(), "expected a lost response to fail the acquire, but it succeeded");
     let client = a.client.clone();
     let exit = tokio::spawn(async move { client.flush(Duration::MAX).await });

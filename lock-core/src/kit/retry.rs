@@ -25,6 +25,8 @@ pub enum Setback {
     Outage,
     /// An outage in which the server is up, and has no free connection.
     Full,
+    /// An outage in which the client has more calls than the store can serve.
+    Overload,
     /// A permission is missing, for good or while permissions are being replaced.
     Denied,
     /// A first connection has reached a replica: the address is wrong, or its primary has just been demoted.
@@ -44,10 +46,16 @@ impl Setback {
         Self::classify(error, error.is_retryable())
     }
 
+    /// Whether the store has not answered the request.
+    pub(crate) fn is_outage(self) -> bool {
+        matches!(self, Setback::Outage | Setback::Full | Setback::Overload)
+    }
+
     fn classify(error: &BackendError, is_outage: bool) -> Self {
         match error.kind() {
             _ if error.is_contention() => Setback::Contention,
             _ if error.is_connection_limit() => Setback::Full,
+            _ if error.is_overload() => Setback::Overload,
             _ if is_outage => Setback::Outage,
             _ if error.is_replica() => Setback::Replica,
             ErrorKind::PermissionDenied => Setback::Denied,
@@ -203,12 +211,11 @@ impl Retry {
     /// When to repeat a request that was sent at `sent_at` and has failed; `None` if the caller should report the failure.
     pub fn next(&mut self, setback: Setback, sent_at: BootTime, now: BootTime) -> Option<BootTime> {
         self.note_failure(sent_at);
-        let is_outage = matches!(setback, Setback::Outage | Setback::Full);
-        self.outage_began = self.outage_began.filter(|_| is_outage);
+        self.outage_began = self.outage_began.filter(|_| setback.is_outage());
         let outage = now.since(self.outage_began.unwrap_or(now));
         let may_pass = match setback {
             Setback::Contention => true,
-            Setback::Outage | Setback::Full => outage < self.outage_limit,
+            Setback::Outage | Setback::Full | Setback::Overload => outage < self.outage_limit,
             Setback::Denied | Setback::Replica => {
                 let first = self.doubted_since(now).unwrap_or(now);
                 self.doubts = Some((first, now));
@@ -274,6 +281,7 @@ mod tests {
             (error(ErrorKind::Timeout), Setback::Outage, Setback::Outage),
             (error(ErrorKind::Timeout).with_contention(), Setback::Contention, Setback::Contention),
             (error(ErrorKind::Unavailable).with_connection_limit(), Setback::Full, Setback::Full),
+            (error(ErrorKind::Unavailable).with_overload(), Setback::Overload, Setback::Overload),
             (error(ErrorKind::PermissionDenied), Setback::Denied, Setback::Denied),
             (error(ErrorKind::PermissionDenied).with_refused_connection(), Setback::Outage, Setback::Denied),
             (error(ErrorKind::ConfigInvalid).with_replica(), Setback::Replica, Setback::Replica),

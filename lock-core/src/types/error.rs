@@ -74,6 +74,7 @@ struct Inner {
     name: Option<LeaseName>,
     message: String,
     is_contention: bool,
+    is_overload: bool,
     is_connection_limit: bool,
     is_refused_connection: bool,
     is_replica: bool,
@@ -125,6 +126,7 @@ impl BackendError {
             name: None,
             message: message.into(),
             is_contention: false,
+            is_overload: false,
             is_connection_limit: false,
             is_refused_connection: false,
             is_replica: false,
@@ -201,6 +203,19 @@ impl BackendError {
     /// Whether the call has [lost a race](BackendError::with_contention).
     pub fn is_contention(&self) -> bool {
         self.0.is_contention
+    }
+
+    /// Marks a call as refused by the client itself, behind too many others. A caller that does not wait does not repeat it, which
+    /// would add to the load.
+    #[must_use]
+    pub fn with_overload(mut self) -> Self {
+        self.0.is_overload = true;
+        self
+    }
+
+    /// Whether the [client is overloaded](BackendError::with_overload).
+    pub fn is_overload(&self) -> bool {
+        self.0.is_overload
     }
 
     /// Marks the error as caused by the server's connection limit.

@@ -464,7 +464,7 @@ impl WaitState {
     fn failed(&mut self, setback: Setback, since: BootTime, now: BootTime) -> Action {
         (self.acquire.lag, self.repeats_until) = (None, BootTime::MAX);
         self.retry.note_failure(self.answered.max(since));
-        if !matches!(setback, Setback::Outage | Setback::Full) {
+        if !setback.is_outage() {
             self.answered = now;
         }
         let sent_at = if since == BootTime::ZERO { now } else { since };
@@ -565,7 +565,9 @@ mod tests {
         ] {
             assert_eq!(gives_up_at(state, Setback::Outage, 1_000), at(1_000));
         }
-        assert_eq!(gives_up_at(&mut trying(Role::Lock, None), Setback::Denied, 1_000), at(1_000));
+        for setback in [Setback::Denied, Setback::Overload] {
+            assert_eq!(gives_up_at(&mut trying(Role::Lock, None), setback, 1_000), at(1_000));
+        }
     }
 
     #[test]

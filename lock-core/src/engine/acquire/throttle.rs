@@ -198,7 +198,7 @@ async fn enter(
             let backend = client.profile().name;
             // why: the request was not sent.
             let error = BackendError::refusal(ErrorKind::Unavailable, backend, "acquire", OVERLOADED);
-            return Err(Unserved::Failed(error));
+            return Err(Unserved::Failed(error.with_overload()));
         }
     }
 }
