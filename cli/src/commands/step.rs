@@ -28,7 +28,7 @@ use crate::context::step_log::{JOB_VAR, failed};
 use crate::context::step_spool::Spool;
 use crate::context::values::{fenced_name, token};
 use crate::job::Reaper;
-use crate::job::deadline::{EnclosingRun, Flag};
+use crate::job::deadline::{EnclosingRuns, Flag};
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::{Reporter, write_line};
 use crate::output::show::held;
@@ -171,8 +171,8 @@ async fn limited(
 
 /// Runs the command of the step. What it printed is handed on, and kept only where that was asked for.
 fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
-    let run = EnclosingRun::open();
-    let reaper = if run.has(Flag::StopsChildren) { None } else { Reaper::new() };
+    let runs = EnclosingRuns::open();
+    let reaper = if runs.innermost_has(Flag::StopsChildren) { None } else { Reaper::new() };
     let mut child =
         child::spawn(&args.argv, if args.keep_output { Stdio::piped() } else { Stdio::inherit() })?;
     let mut output = Vec::new();
@@ -203,7 +203,7 @@ fn carry_out(args: &StepArgs) -> Result<(Ending, Vec<u8>), Failure> {
         return Err(failed(StepError::TooLarge { key: args.key.clone(), bytes: output.len() }));
     }
     // A step that reads a pipe outlives its writer, and its command takes the early end of the input for success.
-    if status.success() && run.has(Flag::CutShort) {
+    if status.success() && runs.has(Flag::CutShort) {
         let message =
             format_args!("the job was stopped during the step {:?}, which is not recorded", args.key);
         return Err(Failure::new(Exit::Lost, message));

@@ -70,14 +70,18 @@ pub(crate) mod deadline {
     }
 
     /// No process has a run around it.
-    pub(crate) struct EnclosingRun;
+    pub(crate) struct EnclosingRuns;
 
-    impl EnclosingRun {
+    impl EnclosingRuns {
         pub(crate) fn open() -> Self {
-            EnclosingRun
+            EnclosingRuns
         }
 
         pub(crate) fn has(&self, _: Flag) -> bool {
+            false
+        }
+
+        pub(crate) fn innermost_has(&self, _: Flag) -> bool {
             false
         }
     }

@@ -59,6 +59,8 @@ fn a_signalled_job_commits_nothing() {
         "exec sh export > >($0 fence j --replace report)",
         "$0 fence j --replace report -- sh export",
         "$0 fence j --replace report -- sh export; true",
+        "sh export | $0 run k -- $0 fence k --replace report -- cat",
+        "sh export | $0 run k -- $0 run l -- $0 fence l --replace report",
     ] {
         for signal in [Signal::TERM, Signal::HUP] {
             assert_no_temporary_file(&stopped(script, &[], send(signal)));

@@ -111,3 +111,16 @@ fn another_job_is_refused_before_its_command_starts() {
     assert!(!bench.exists("never"));
     bench.assert_free("my job");
 }
+
+#[test]
+fn a_nested_run_whose_input_was_cut_short_records_nothing() {
+    for inner in ["--once-for k inner --", "--steps s inner -- $0 step inner load --"] {
+        let bench = Bench::new();
+        let job = format!("{{ [ -e up ] || sleep 600; echo rows; }} | $0 run {inner} sh -c 'echo >up; cat'");
+        let holder = bench.start(&["j", "--", "sh", "-c", &job, LEASEHOLD]);
+        bench.written("up");
+        assert!(holder.signal(Signal::TERM));
+        assert_eq!(finish_started(holder).code, 143);
+        assert_eq!(run(&bench, &job).stdout, "rows\n", "{inner}");
+    }
+}

@@ -1,7 +1,7 @@
 //! `fence --replace`: replaces a file, but only with complete output.
 //!
 //! The end of a pipe does not show that its writer has finished. A command's exit code does, and so the form with a
-//! command is the safe one. Both forms also ask the run around them whether the job is being stopped.
+//! command is the safe one. Both forms also ask the runs around them whether the job is being stopped.
 
 use std::ffi::OsString;
 use std::io::{self, Read, Write};
@@ -16,7 +16,7 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
 use crate::context::child;
 use crate::job::Signals;
-use crate::job::deadline::{EnclosingRun, Flag};
+use crate::job::deadline::{EnclosingRuns, Flag};
 use crate::output::exit::{Ending, Exit, Failure, stale};
 
 /// Replaces a file with the output of `argv`, or without one with stdin, if its mark lets the token pass.
@@ -29,7 +29,7 @@ pub(super) fn run(
 ) -> Result<Ending, Failure> {
     let place = path.display().to_string();
     let failed = |e| Failure::new(Exit::Internal, format_args!("{place} was not replaced: {e}"));
-    let run = EnclosingRun::open();
+    let runs = EnclosingRuns::open();
     // Caught, so that the temporary file is removed.
     let signals = Signals::catch_these(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], &[]).map_err(failed)?;
     let mut new = FencedFile::new(path).begin().map_err(failure)?;
@@ -61,7 +61,7 @@ pub(super) fn run(
     if let Some(&signal) = signals.take().first() {
         return Ok(Ending::Interrupted(signal));
     }
-    if run.has(Flag::Stopping) || run.has(Flag::CutShort) {
+    if runs.has(Flag::Stopping) || runs.has(Flag::CutShort) {
         let why = "the job is being stopped, so its output may be incomplete";
         return stale(quiet, format_args!("{place} was not replaced: {why}"));
     }

@@ -8,12 +8,17 @@
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 use leasehold::{BootTime, Clock, SystemClock, Token};
 use rustix::fs::{MemfdFlags, memfd_create};
 
+use crate::context::job_env::token_of_job;
+
 /// The variable that has the path.
 pub(super) const VAR: &str = "LEASEHOLD_DEADLINE_FILE";
+/// In a nested run: `TOKEN:PATH` of each run around it, separated by spaces.
+pub(super) const OUTER_VAR: &str = "LEASEHOLD_OUTER_DEADLINE_FILES";
 
 /// Eight bytes with the deadline on the boot clock, and then one for each [`Flag`].
 #[derive(Debug)]
@@ -72,23 +77,51 @@ impl DeadlineFile {
     }
 }
 
-/// The file of the run around this process. It stays readable if the wrapper dies after it was opened.
+/// The files of the runs around this process. Each stays readable if its wrapper dies after it was opened.
 #[derive(Debug)]
-pub(crate) struct EnclosingRun(Option<DeadlineFile>);
+pub(crate) struct EnclosingRuns {
+    innermost: Option<DeadlineFile>,
+    outer: Vec<DeadlineFile>,
+}
 
-impl EnclosingRun {
+impl EnclosingRuns {
     pub(crate) fn open() -> Self {
-        EnclosingRun(crate::context::job_env::token_of_job().ok().and_then(open).map(DeadlineFile))
+        let open_outer = |entry: &str| {
+            let (token, path) = entry.split_once(':')?;
+            open_at(path.into(), token.parse().ok()?).map(DeadlineFile)
+        };
+        EnclosingRuns {
+            innermost: token_of_job().ok().and_then(open).map(DeadlineFile),
+            outer: std::env::var(OUTER_VAR).unwrap_or_default().split(' ').filter_map(open_outer).collect(),
+        }
     }
 
-    /// False if there is no run, or its file cannot be read.
+    /// Whether any of the runs has raised `flag`. A file that cannot be read has none.
     pub(crate) fn has(&self, flag: Flag) -> bool {
-        self.0.as_ref().is_some_and(|file| file.has(flag))
+        self.files().any(|file| file.has(flag))
+    }
+
+    pub(crate) fn innermost_has(&self, flag: Flag) -> bool {
+        self.innermost.as_ref().is_some_and(|file| file.has(flag))
+    }
+
+    fn files(&self) -> impl Iterator<Item = &DeadlineFile> {
+        self.innermost.iter().chain(&self.outer)
     }
 }
 
+/// The value of [`OUTER_VAR`] for this run's command.
+pub(super) fn outer_files() -> Option<String> {
+    let outer = std::env::var(OUTER_VAR).unwrap_or_default();
+    let innermost = format!("{}:{}", token_of_job().ok()?, std::env::var(VAR).ok()?);
+    Some(format!("{outer} {innermost}").trim_start().to_owned())
+}
+
 fn open(token: Token) -> Option<File> {
-    let path = std::env::var_os(VAR)?;
+    open_at(std::env::var_os(VAR)?.into(), token)
+}
+
+fn open_at(path: PathBuf, token: Token) -> Option<File> {
     std::fs::read_link(&path).ok().filter(|file| file.to_string_lossy().contains(&label(token)))?;
     File::open(path).ok()
 }

@@ -164,6 +164,7 @@ impl Wrapper<'_> {
                 crate::context::job_env::PERMITS_VAR,
                 self.args.mode.limit.map(|_| self.args.permits.unwrap_or(1).to_string()),
             ),
+            (super::deadline::OUTER_VAR, super::deadline::outer_files()),
             (crate::context::step_log::JOB_VAR, self.steps_job()),
             (SPOOL_VAR, spool.map(Spool::path)),
             ("LEASEHOLD_PERIOD", self.period().map(|period| period.label.clone())),

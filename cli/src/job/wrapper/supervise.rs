@@ -26,7 +26,7 @@ use rustix::process::Pid;
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
 use super::children::ChildWait;
-use super::deadline::Flag;
+use super::deadline::{EnclosingRuns, Flag};
 use super::handle::{GuardianHandle, TakenOver};
 use super::outcome::{JobEnd, Outcome};
 use super::pairs::{Heard, Pairs, Side};
@@ -71,6 +71,7 @@ pub(crate) struct Supervisor<'a> {
     request: Option<RevokeRequested>,
     /// See [`Outcome::was_stopped`].
     was_stopped: bool,
+    enclosing: EnclosingRuns,
     awaited: Awaited,
     /// The guardian has announced a wait for the command's processes.
     waits_for_children: bool,
@@ -113,6 +114,7 @@ impl<'a> Supervisor<'a> {
             is_given_back: false,
             request: None,
             was_stopped: false,
+            enclosing: EnclosingRuns::open(),
             awaited: Awaited::of(args),
             waits_for_children: false,
             child_wait: None,
@@ -626,12 +628,13 @@ impl<'a> Supervisor<'a> {
             }
         }
         self.told.run_on(left, unknown);
-        let (was_stopped, was_revoked) = (self.was_stopped, self.is_given_back);
+        // An outer run spares this one if it reads a pipe, and the command takes the early end of its input for success.
+        let was_stopped = self.was_stopped || self.enclosing.has(Flag::CutShort);
         Outcome {
             job,
             loss: self.watch.loss().cloned(),
             was_stopped,
-            was_revoked,
+            was_revoked: self.is_given_back,
             request: self.request,
             left,
             unknown,
