@@ -149,9 +149,14 @@ pub fn main(registry: Registry) -> ExitCode {
         Err(_) => return ExitCode::from(Exit::Internal.code()),
     };
     // A panic is a fault of ours and has its code; the guardian ends the command when we are gone.
-    let ending = std::panic::catch_unwind(|| match parse(words) {
+    let ending = std::panic::catch_unwind(|| match parse(words.clone()) {
         Ok(cli) => dispatch(cli, behind).unwrap_or_else(Failure::report),
-        Err(e) => usage::report(&e),
+        Err(e) => {
+            if e.use_stderr() {
+                commands::step::note_refused(command(), words);
+            }
+            usage::report(&e)
+        }
     })
     .unwrap_or(Ending::Own(Exit::Internal));
     if let Ending::CommandKilled(signal) = ending {

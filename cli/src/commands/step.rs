@@ -25,7 +25,7 @@ use crate::context::in_job::InJob;
 use crate::context::job_env::token_of_job;
 use crate::context::outage;
 use crate::context::step_log::{JOB_VAR, failed};
-use crate::context::step_spool::Spool;
+use crate::context::step_spool::{Spool, set_unfinished};
 use crate::context::values::{fenced_name, token};
 use crate::job::Reaper;
 use crate::job::deadline::{EnclosingRuns, Flag};
@@ -61,11 +61,11 @@ pub(crate) struct StepArgs {
 
 /// Runs the command.
 pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure> {
+    // Noted first, so that it also counts as failed if this process is killed.
+    set_unfinished(&args.key, true);
     let token = args.token.map_or_else(token_of_job, Ok)?;
     let name = &crate::context::job_env::lease(&args.name, token);
     let spool = Spool::of_job(name, token);
-    // Noted first, so that it also counts as failed if this process is killed.
-    spool.iter().for_each(|spool| spool.set_unfinished(&args.key, true));
     let job = std::env::var(JOB_VAR).map_err(|_| {
         Failure::usage(format_args!(
             "{JOB_VAR} is not set: a step belongs to a job of `leasehold run --steps JOB`. Nothing was run"
@@ -128,12 +128,21 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
         }),
         Err(failure) => Err(failure),
     };
-    if let Some(spool) = spool.as_ref().filter(|_| ending.as_ref().is_ok_and(|ending| ending.code() == 0)) {
-        spool.set_unfinished(&args.key, false);
+    if ending.as_ref().is_ok_and(|ending| ending.code() == 0) {
+        set_unfinished(&args.key, false);
     }
     runtime.block_on(connect::finish(&client, &watchdog, connect::CLEAN_UP_LIMIT));
     runtime.shutdown_background();
     ending
+}
+
+/// Counts `words`, which `command` has refused, as a failed step if they call `step`.
+pub(crate) fn note_refused(command: clap::Command, words: Vec<OsString>) {
+    let Ok(matches) = command.ignore_errors(true).try_get_matches_from(words) else { return };
+    if let Some(("step", step)) = matches.subcommand() {
+        let key = step.try_get_one::<String>("key").ok().flatten();
+        set_unfinished(key.map_or("(unknown)", String::as_str), true);
+    }
 }
 
 /// Records a step. If that is slow, the run around the step can finish it, in case this process is stopped first.

@@ -45,8 +45,31 @@ pub(crate) struct Spool {
     lease: LeaseName,
 }
 
+const FILE_PREFIX: &str = "leasehold-steps-";
+
 fn file_name(token: Token) -> String {
-    format!("leasehold-steps-{token}")
+    format!("{FILE_PREFIX}{token}")
+}
+
+/// Opens the spool of [`SPOOL_VAR`] if its name starts with `name`. In another PID namespace, the path leads to another file.
+fn open(name: &str) -> Option<File> {
+    let path = std::env::var_os(SPOOL_VAR)?;
+    let is_ours = std::fs::read_link(&path).ok()?.to_str()?.starts_with(&format!("/memfd:{name}"));
+    is_ours.then(|| File::options().append(true).open(path))?.ok()
+}
+
+fn append(mut file: &File, lease: &str, key: &str, note: Note) {
+    let line = Line { lease: lease.to_owned(), key: key.to_owned(), note };
+    // One write, because steps may run in parallel. It fails only without memory.
+    let _ = serde_json::to_string(&line).map(|text| file.write_all((text + "\n").as_bytes()));
+}
+
+/// Notes that the step `key` has begun, or that it has succeeded. It takes no lease or token, because a step with wrong ones has
+/// failed too.
+pub(crate) fn set_unfinished(key: &str, is_unfinished: bool) {
+    if let Some(file) = open(FILE_PREFIX) {
+        append(&file, "", key, Note::Unfinished(is_unfinished));
+    }
 }
 
 impl Spool {
@@ -64,28 +87,13 @@ impl Spool {
 
     /// A step's end. None if it cannot reach its wrapper, as from a container or under another user.
     pub(crate) fn of_job(lease: &LeaseName, token: Token) -> Option<Self> {
-        let path = std::env::var_os(SPOOL_VAR)?;
-        // In another PID namespace, the path leads to somebody else's file.
-        let target = std::fs::read_link(&path).ok()?.into_os_string();
-        let is_ours = target == *format!("/memfd:{} (deleted)", file_name(token));
-        let file = is_ours.then(|| File::options().append(true).open(path))?.ok()?;
+        let file = open(&format!("{} (deleted)", file_name(token)))?;
         Some(Spool { file, lease: lease.clone() })
     }
 
     /// Leaves a step's [entry](leasehold::StepLog::entry), or withdraws it.
     pub(crate) fn set(&self, key: &str, value: Option<&[u8]>) {
-        self.append(key, Note::Entry(value.map(Vec::from)));
-    }
-
-    /// Notes that the step `key` has begun, or that it has succeeded.
-    pub(crate) fn set_unfinished(&self, key: &str, is_unfinished: bool) {
-        self.append(key, Note::Unfinished(is_unfinished));
-    }
-
-    fn append(&self, key: &str, note: Note) {
-        let line = Line { lease: self.lease.to_string(), key: key.to_owned(), note };
-        // One write, because steps may run in parallel. It fails only without memory.
-        let _ = serde_json::to_string(&line).map(|text| (&self.file).write_all((text + "\n").as_bytes()));
+        append(&self.file, self.lease.as_str(), key, Note::Entry(value.map(Vec::from)));
     }
 
     /// What the steps have left and not withdrawn.
@@ -94,7 +102,6 @@ impl Spool {
         let lines = BufReader::new(&self.file).lines().map_while(Result::ok);
         for Line { lease, key, note } in lines.filter_map(|text| serde_json::from_str(&text).ok()) {
             match note {
-                // Whatever its lease: a step with a mistyped name has failed too.
                 Note::Unfinished(true) => _ = contents.unfinished.insert(key),
                 Note::Unfinished(false) => _ = contents.unfinished.remove(&key),
                 Note::Entry(_) if lease != self.lease.as_str() => {}

@@ -47,7 +47,14 @@ fn a_duplicate_key_fails_every_attempt_and_a_changed_command_does_not() {
 
 #[test]
 fn a_failed_step_fails_a_script_that_ignores_it() {
-    for failing in ["j b -- false", "j b -- sh -c 'kill -KILL $PPID'", "j b -- ./missing", "typo b -- true"] {
+    for failing in [
+        "j b -- false",
+        "j b -- sh -c 'kill -KILL $PPID'",
+        "j b -- ./missing",
+        "typo b -- true",
+        "j b -- $UNSET",
+        "--token 7 j b -- true",
+    ] {
         let bench = Bench::new();
         let run = |middle: &str| {
             let script = format!("$0 step j a -- echo a; $0 step {middle}; $0 step j c -- echo c");
@@ -123,4 +130,13 @@ fn a_nested_run_whose_input_was_cut_short_records_nothing() {
         assert_eq!(finish_started(holder).code, 143);
         assert_eq!(run(&bench, &job).stdout, "rows\n", "{inner}");
     }
+}
+
+#[test]
+fn a_step_that_is_refused_fails_the_job() {
+    for step in ["run db -- $0 step j b -- true", "step --typo j b -- true", "step j"] {
+        let ran = run(&Bench::new(), &format!("$0 {step} || true"));
+        assert!(ran.code == 1 && ran.stderr.contains("did not succeed"), "{step}: {ran:?}");
+    }
+    assert_eq!(run(&Bench::new(), "$0 step --help; $0 list --typo step || true").code, 0);
 }

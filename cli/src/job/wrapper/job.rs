@@ -166,11 +166,14 @@ impl Wrapper<'_> {
             ),
             (super::deadline::OUTER_VAR, super::deadline::outer_files()),
             (crate::context::step_log::JOB_VAR, self.steps_job()),
-            (SPOOL_VAR, spool.map(Spool::path)),
             ("LEASEHOLD_PERIOD", self.period().map(|period| period.label.clone())),
             ("LEASEHOLD_PERIOD_START_UNIX_MS", span.map(|span| span.start.to_string())),
             ("LEASEHOLD_PERIOD_END_UNIX_MS", span.map(|span| span.end.to_string())),
         ]);
+        // Without a log of its own, a step that fails here fails the job around this run.
+        if self.args.steps.is_some() {
+            environment.push((SPOOL_VAR, spool.map(Spool::path)));
+        }
         if let Some(place) = crate::context::history::Place::chosen(self.args.history.as_deref()) {
             environment.push((crate::context::history::HISTORY_VAR, place.for_job()));
         }
