@@ -81,6 +81,10 @@ pub(crate) mod deadline {
             false
         }
 
+        pub(crate) fn signals(&self) -> u64 {
+            0
+        }
+
         pub(crate) fn innermost_has(&self, _: Flag) -> bool {
             false
         }

@@ -69,6 +69,14 @@ fn a_signalled_job_commits_nothing() {
 }
 
 #[test]
+fn a_script_that_stops_the_writer_on_a_hangup_commits_nothing() {
+    for reader in ["$0 fence j --replace report", "$0 run k -- $0 fence k --replace report -- cat"] {
+        let script = format!("trap 'kill $(jobs -p); wait; exit 1' HUP; sh export | {reader} & wait");
+        assert_no_temporary_file(&stopped(&script, &[], send(Signal::HUP)));
+    }
+}
+
+#[test]
 fn a_job_that_leasehold_stops_commits_nothing() {
     // `fence` survives the stop signal, so only the run can tell it that its input is incomplete.
     let script = "trap '' TERM; env --default-signal=TERM sh export | $0 fence j --replace report";

@@ -11,6 +11,7 @@ use std::process::Stdio;
 
 use leasehold::{FencedFile, FencedFileError, LeaseName, Replacement, Token};
 use rustix::event::{PollFd, PollFlags, poll};
+use rustix::fs::{FileType, fstat};
 use rustix::io::retry_on_intr;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 
@@ -30,6 +31,7 @@ pub(super) fn run(
     let place = path.display().to_string();
     let failed = |e| Failure::new(Exit::Internal, format_args!("{place} was not replaced: {e}"));
     let runs = EnclosingRuns::open();
+    let signals_before = runs.signals();
     // Caught, so that the temporary file is removed.
     let signals = Signals::catch_these(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], &[]).map_err(failed)?;
     let mut new = FencedFile::new(path).begin().map_err(failure)?;
@@ -65,6 +67,11 @@ pub(super) fn run(
         let why = "the job is being stopped, so its output may be incomplete";
         return stale(quiet, format_args!("{place} was not replaced: {why}"));
     }
+    // A script that handles the signal may have stopped the pipe's writer.
+    if runs.signals() != signals_before && is_pipe(stdin.as_fd()) {
+        let why = "the job got a signal meanwhile, so the piped input may be incomplete";
+        return stale(quiet, format_args!("{place} was not replaced: {why}"));
+    }
     if is_empty && argv.is_empty() && path.metadata().is_ok_and(|old| old.len() > 0) {
         let why = "stdin was empty, as it is after a failed command. To allow empty output, give the command after `--`";
         let refusal = Failure::new(Exit::Failed, format_args!("{place} was not replaced: {why}"));
@@ -78,6 +85,12 @@ pub(super) fn run(
         }
         Err(e) => Err(failure(e)),
     }
+}
+
+/// Some shells build their pipelines from sockets.
+fn is_pipe(input: BorrowedFd<'_>) -> bool {
+    fstat(input)
+        .is_ok_and(|stat| matches!(FileType::from_raw_mode(stat.st_mode), FileType::Fifo | FileType::Socket))
 }
 
 /// Waits for input, a signal or the end of a child. Returns the number of bytes copied, if `input` was ready.

@@ -20,7 +20,10 @@ pub(super) const VAR: &str = "LEASEHOLD_DEADLINE_FILE";
 /// In a nested run: `TOKEN:PATH` of each run around it, separated by spaces.
 pub(super) const OUTER_VAR: &str = "LEASEHOLD_OUTER_DEADLINE_FILES";
 
-/// Eight bytes with the deadline on the boot clock, and then one for each [`Flag`].
+/// The offset of the count of signals.
+const SIGNALS_AT: u64 = 16;
+
+/// Eight bytes with the deadline on the boot clock, one for each [`Flag`], and a count of signals.
 #[derive(Debug)]
 pub(crate) struct DeadlineFile(File);
 
@@ -75,6 +78,15 @@ impl DeadlineFile {
     pub(crate) fn has(&self, flag: Flag) -> bool {
         read(&self.0, flag as u64) == Some([1])
     }
+
+    /// Counts a signal that asks the command to end. Unlike a flag, it does not concern the processes that start later.
+    pub(super) fn count_signal(&self) {
+        let _ = self.0.write_all_at(&(self.signals() + 1).to_ne_bytes(), SIGNALS_AT);
+    }
+
+    fn signals(&self) -> u64 {
+        read(&self.0, SIGNALS_AT).map_or(0, u64::from_ne_bytes)
+    }
 }
 
 /// The files of the runs around this process. Each stays readable if its wrapper dies after it was opened.
@@ -103,6 +115,11 @@ impl EnclosingRuns {
 
     pub(crate) fn innermost_has(&self, flag: Flag) -> bool {
         self.innermost.as_ref().is_some_and(|file| file.has(flag))
+    }
+
+    /// Grows with each signal that asks one of the commands to end.
+    pub(crate) fn signals(&self) -> u64 {
+        self.files().map(DeadlineFile::signals).sum()
     }
 
     fn files(&self) -> impl Iterator<Item = &DeadlineFile> {

@@ -407,7 +407,10 @@ impl<'a> Supervisor<'a> {
     /// Notes a signal at once. On a terminal, the job can have ended of it before it is judged.
     fn note(&mut self, signal: i32) {
         super::stop::note(signal);
-        self.was_stopped |= self.watch.job().is_none() && signals::asks_to_end(signal);
+        if signals::asks_to_end(signal) {
+            self.was_stopped |= self.watch.job().is_none();
+            self.guardian.deadline.count_signal();
+        }
         if super::stop::is_requested_by(signal) {
             self.guardian.deadline.raise(Flag::Stopping);
             self.child_wait.iter_mut().for_each(|wait| wait.note_stop(signal));
