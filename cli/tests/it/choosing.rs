@@ -95,6 +95,24 @@ fn only_run_acquires_in_a_store_that_nobody_chose() {
 }
 
 #[test]
+fn a_run_does_not_choose_a_store_for_its_job() {
+    let bench = Bench::new();
+    for (script, code) in [
+        ("$0 run o -- $0 acquire j --for 1s", 78),
+        ("$0 run o -- $0 run p -- $0 elect j -- true", 78),
+        ("$0 run o -- $0 --store local run p -- $0 elect j -- true", 0),
+        ("$0 run o -- env LEASEHOLD_STORE=local $0 elect j -- true", 0),
+    ] {
+        let ran =
+            finish(bench.program_around(&["sh", "-c", script, LEASEHOLD]).env_remove("LEASEHOLD_STORE"));
+        assert!(
+            ran.code == code && ran.stderr.contains("none was chosen") == (code == 78),
+            "{script}: {ran:?}"
+        );
+    }
+}
+
+#[test]
 fn a_project_has_one_store_in_every_directory() {
     let bench = Bench::new();
     write(&bench, "leasehold.toml", TEAM);

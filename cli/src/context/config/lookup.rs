@@ -7,7 +7,7 @@ use leasehold::StoreUrl;
 use super::file::{Config, suggestion};
 use super::paths::{could_make_dir, make_private_dir};
 use super::store::{canonical, migration_text, relative_to, sqlite_url};
-use super::{LOCAL, STORE_PLACEHOLDER, STORE_VAR, Store, Surroundings, only_reads};
+use super::{IMPLICIT_VAR, LOCAL, STORE_PLACEHOLDER, STORE_VAR, Store, Surroundings, only_reads};
 use crate::output::exit::Failure;
 use crate::output::report::write_line;
 
@@ -21,7 +21,8 @@ impl Surroundings {
             Failure::config(format_args!("{why}: set it to the store's URL or name, or unset it"))
         })?;
         if let Some(text) = variable {
-            return self.with_names_resolved(self.url_or_name(text, STORE_VAR)?);
+            let is_implicit = (self.var)(IMPLICIT_VAR).is_some_and(|implicit| implicit == *text);
+            return self.with_names_resolved(Store { is_implicit, ..self.url_or_name(text, STORE_VAR)? });
         }
         // A default would be another store: its fence accepts any token, and it grants the name a second time.
         let is_set = |name| (self.var)(name).is_some_and(|value| !value.is_empty());

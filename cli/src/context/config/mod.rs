@@ -29,6 +29,8 @@ pub(crate) use store::Store;
 
 /// The variable that names the store.
 pub(crate) const STORE_VAR: &str = "LEASEHOLD_STORE";
+/// The value of [`STORE_VAR`] if a run has set that to a store that nobody chose.
+const IMPLICIT_VAR: &str = "LEASEHOLD_IMPLICIT_STORE";
 /// The variable that names a file to read instead of `leasehold.toml`.
 pub(crate) const CONFIG_VAR: &str = "LEASEHOLD_CONFIG";
 /// Stands for a URL with a secret in a suggested command.

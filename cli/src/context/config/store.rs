@@ -7,7 +7,7 @@ use std::time::Duration;
 use leasehold::{MigrationUrl, StoreUrl, UrlError};
 
 use super::paths::last_file_for_job;
-use super::{CONFIG_VAR, LOCAL, STORE_VAR};
+use super::{CONFIG_VAR, IMPLICIT_VAR, LOCAL, STORE_VAR};
 use crate::output::exit::Failure;
 
 /// URL parameters that name a file, where no descriptor explains them.
@@ -66,7 +66,7 @@ impl Store {
 
     /// The variables to set or unset so that a child process finds this store, or none.
     pub(crate) fn variables(&self) -> Vec<(&'static str, Option<String>)> {
-        let mut environment = Vec::new();
+        let mut environment = vec![(IMPLICIT_VAR, self.for_job().filter(|_| self.is_implicit))];
         if self.name.is_some() && self.for_job() == self.name {
             environment.push((CONFIG_VAR, last_file_for_job()));
         }
