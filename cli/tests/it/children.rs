@@ -87,15 +87,27 @@ fn stop_children_ends_the_helpers_of_a_job_and_its_steps() {
 
 #[test]
 fn a_command_that_fails_or_is_stopped_starts_no_wait() {
-    for (end, code) in [("exit 3", 3), ("kill -KILL $$", 137), ("trap 'exit 0' TERM; echo >up; wait", 0)] {
+    for (end, code) in [("exit 3", 3), ("kill -KILL $$", 137), ("trap 'exit 0' TERM; echo >up; wait", 143)] {
         let bench = Bench::new();
         let run = bench.start(&["--once-for", "k", "j", "-c", &format!("sleep 600 & {end}")]);
-        if code == 0 {
+        if code == 143 {
             bench.written("up");
             assert!(run.signal(Signal::TERM));
         }
         let ran = finish_started(run);
         assert!(ran.code == code && ran.stderr.contains("got SIGTERM") && !is_recorded(&bench), "{ran:?}");
+    }
+}
+
+#[test]
+fn a_clean_stop_that_costs_no_work_keeps_its_exit_code() {
+    for (options, helper) in [(&[][..], "setsid"), (&["--stop-children"], "")] {
+        let bench = Bench::new();
+        let script = format!("trap 'exit 0' TERM; {helper} sh -c 'echo >up; exec sleep 600' & wait");
+        let run = bench.start(&[options, &["j", "-c", &script]].concat());
+        bench.written("up");
+        assert!(run.signal(Signal::TERM));
+        assert_eq!(finish_started(run).code, 0, "{script}");
     }
 }
 

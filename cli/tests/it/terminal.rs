@@ -106,6 +106,24 @@ fn a_stop_gives_the_prompt_back_while_the_lease_is_renewed() {
 }
 
 #[test]
+fn a_script_that_survives_an_interrupt_keeps_its_later_work() {
+    let terminal = Terminal::new();
+    let script = r#"trap 'echo >got' INT; echo $$ >pid; until [ -e go ]; do sleep 0.05; done
+        echo new | "$L" fence j --replace report; (sleep 1; echo >uploaded) &"#;
+    std::fs::write(terminal.bench.path("job"), script).expect("own directory");
+    terminal.type_in("$L run -q j -- bash job\n");
+    let [front, wrapper, _] = terminal.above(terminal.pid("pid"));
+    terminal.type_in("\u{3}");
+    terminal.bench.written("got");
+    dealt_with(front.pid);
+    dealt_with(wrapper.pid);
+    std::fs::write(terminal.bench.path("go"), "").expect("own directory");
+    terminal.prompts(2);
+    terminal.assert_code(0);
+    assert!(terminal.bench.exists("report") && terminal.bench.exists("uploaded"), "{}", terminal.shown());
+}
+
+#[test]
 fn an_interrupt_reaches_the_command_once_and_ends_nothing_else() {
     let terminal = Terminal::new();
     terminal.type_in(&format!("$L run --ttl 2s j -- sh -c \"{}\"\n", counting("INT").replace('$', "\\$")));

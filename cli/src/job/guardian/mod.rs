@@ -150,6 +150,8 @@ struct Guardian {
     awaited: Awaited,
     /// Once the command has ended, if its processes are awaited.
     wait: Option<Wait>,
+    /// The command, if only a signal has prevented the wait for its work.
+    unawaited: Option<Pid>,
     /// Once the command is started.
     deadline: Option<DeadlineFile>,
     /// The signals that went to background processes after the command's end.
@@ -202,6 +204,7 @@ impl Guardian {
             on_terminal,
             awaited: Awaited::default(),
             wait: None,
+            unawaited: None,
             deadline: None,
             forwarded: HashSet::new(),
             times: NEVER,
@@ -455,6 +458,7 @@ impl Guardian {
             self.tell_left(LeftoverAction::Read, &left.readers);
         }
         if !left.others.is_empty() {
+            self.drop_unawaited();
             self.raise(Flag::CutShort);
         }
         let fresh = self.tree.tell_these(&left.others, self.first, &mut self.told);
@@ -487,6 +491,7 @@ impl Guardian {
         let kill_at = kill_at.min(before);
         self.phase = Phase::Stopping(kill_at);
         self.tree.hurry(!self.on_terminal);
+        self.drop_unawaited();
         self.cut_short(self.first);
         let fresh = self.tree.tell(self.first, &mut self.told, kill_at.min(self.times.kill_at));
         if self.job.is_none() {

@@ -54,11 +54,15 @@ impl Guardian {
     /// The command has ended, and has left processes.
     pub(super) fn begin_wait(&mut self, command: Pid, status: WaitStatus) {
         let is_running = self.phase == Phase::Running;
-        // As after `trap 'exit 0' TERM; sleep infinity & wait`: the run keeps that exit code, and records nothing.
+        // As after `trap 'exit 0' TERM; sleep infinity & wait`, where a wait would never end.
         let was_stopped = self.deadline.as_ref().is_some_and(|file| file.has(Flag::Stopping));
         let waits = match self.awaited {
             Awaited::Nobody => false,
-            Awaited::Work => is_running && !was_stopped && status.exit_status() == Some(0),
+            Awaited::Work if is_running && status.exit_status() == Some(0) => {
+                self.unawaited = was_stopped.then_some(command);
+                !was_stopped
+            }
+            Awaited::Work => false,
             Awaited::Everybody => true,
         };
         if !waits {
@@ -92,6 +96,16 @@ impl Guardian {
         }
         self.wait = Some(wait);
         wait.work == Work::Running
+    }
+
+    /// Processes are about to be stopped. If a signal has left work among them, the command's 0 is no success.
+    pub(super) fn drop_unawaited(&mut self) {
+        let limit = (SystemClock.now() + WORK_LOOK).min(self.times.term_at).min(self.times.kill_at);
+        if self.unawaited.is_some_and(|command| self.tree.work(command.as_raw_pid(), limit) == Work::Running)
+        {
+            self.unawaited = None;
+            self.tell(&Report::Killed { signal: self.first.as_raw() });
+        }
     }
 
     /// The whole tree is about to get `signal`. Unfinished work makes the run fail.

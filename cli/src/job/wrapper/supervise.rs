@@ -22,6 +22,7 @@ use leasehold::{BackendContext, BootTime, EndReason, Lease, LeaseState, RevokeRe
 use rustix::fd::{AsFd, BorrowedFd};
 use rustix::io::Errno;
 use rustix::process::Pid;
+use signal_hook::consts::{SIGINT, SIGQUIT};
 
 use super::Senses;
 use super::behind::{FrontHandle, FrontSays};
@@ -71,6 +72,10 @@ pub(crate) struct Supervisor<'a> {
     request: Option<RevokeRequested>,
     /// See [`Outcome::was_stopped`].
     was_stopped: bool,
+    /// The first signal that told the job to stop for good.
+    stopped_by: Option<i32>,
+    /// Because of that signal, the work of a command that exited with 0 was stopped.
+    is_work_dropped: bool,
     enclosing: EnclosingRuns,
     awaited: Awaited,
     /// The guardian has announced a wait for the command's processes.
@@ -114,6 +119,8 @@ impl<'a> Supervisor<'a> {
             is_given_back: false,
             request: None,
             was_stopped: false,
+            stopped_by: None,
+            is_work_dropped: false,
             enclosing: EnclosingRuns::open(),
             awaited: Awaited::of(args),
             waits_for_children: false,
@@ -329,6 +336,7 @@ impl<'a> Supervisor<'a> {
                 self.lease.mark_cut_off();
                 match &mut self.child_wait {
                     Some(wait) => wait.note_stop(signal),
+                    None if self.watch.job().is_some() => self.is_work_dropped = true,
                     None => self.command_ended(JobEnd::Killed(signal)),
                 }
             }
@@ -370,7 +378,8 @@ impl<'a> Supervisor<'a> {
         if let Some(front) = self.senses.front {
             front.started(None);
         }
-        if super::stop::is_requested() {
+        // After a ^C, only a success shows that the command has survived it.
+        if self.stopped_by.is_some() || (super::stop::is_requested() && !matches!(job, JobEnd::Exited(0))) {
             self.stop_children();
         }
     }
@@ -412,9 +421,18 @@ impl<'a> Supervisor<'a> {
             self.guardian.deadline.count_signal();
         }
         if super::stop::is_requested_by(signal) {
-            self.guardian.deadline.raise(Flag::Stopping);
             self.child_wait.iter_mut().for_each(|wait| wait.note_stop(signal));
+            // It may be a key, which is known only when it is judged.
+            if self.senses.front.is_none() || !matches!(signal, SIGINT | SIGQUIT) {
+                self.note_stopping(signal);
+            }
         }
+    }
+
+    /// The job is to end, so it starts nothing that counts.
+    fn note_stopping(&mut self, signal: i32) {
+        self.stopped_by.get_or_insert(signal);
+        self.guardian.deadline.raise(Flag::Stopping);
     }
 
     /// On a terminal: whom a signal was for is known when both sides have told, or one has not.
@@ -444,6 +462,9 @@ impl<'a> Supervisor<'a> {
 
     fn signal(&mut self, heard: Heard) {
         let Heard { signal, reached, by_terminal, at } = heard;
+        if !by_terminal && super::stop::is_requested_by(signal) {
+            self.note_stopping(signal);
+        }
         // ^C is the command's, however often: an interactive one gets it all day.
         let meaning =
             if by_terminal { Meaning::HandOn } else { self.watch.signal(signal, at, self.context.now()) };
@@ -623,6 +644,9 @@ impl<'a> Supervisor<'a> {
     fn outcome(self, taken_over: TakenOver) -> Outcome {
         let TakenOver { killed, left, unknown, .. } = taken_over;
         let mut job = self.watch.job().unwrap_or(JobEnd::Unseen);
+        if let Some(signal) = self.stopped_by.filter(|_| self.is_work_dropped) {
+            job = JobEnd::Killed(signal);
+        }
         if killed.count > 0 && matches!(job, JobEnd::Exited(_) | JobEnd::Killed(_)) {
             self.left_behind(LeftoverAction::Kill, killed.count, &killed.who);
             // The guardian failed before it could wait for them.
