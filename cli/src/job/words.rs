@@ -240,6 +240,19 @@ impl JobReporter<'_> {
         );
     }
 
+    /// A wait that no flag has asked for goes on. It may never end, so -q does not hide it any longer.
+    pub(crate) fn long_wait(self, work: &Listing) {
+        let (name, Listing { count, who }) = (self.lease.name(), work);
+        self.reporter.say(
+            Weight::Error,
+            "leftovers",
+            json!({ "step": "wait", "processes": count, "who": who }),
+            format_args!(
+                "the command has ended, and {name:?} is still held for the work that it left behind: {who}. To stop such processes instead, use --stop-children"
+            ),
+        );
+    }
+
     /// Somebody else has killed the guardian, or it ended without a word.
     pub(crate) fn guardian_gone(self, how: &str, job_has_ended: bool) {
         let what = "the command was killed with it, because nothing else would stop it in time";

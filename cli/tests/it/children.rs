@@ -54,6 +54,17 @@ fn a_long_wait_names_the_work() {
 }
 
 #[test]
+fn a_quiet_run_reports_a_wait_that_goes_on() {
+    let bench = Bench::new();
+    let script = "until [ -s said ]; do sleep 0.05; done & echo $! >pid";
+    let said = std::fs::File::create(bench.path("said")).expect("own directory");
+    let run = Proc::spawn(bench.program().args(["run", "-q", "--ttl", "3s", "j", "-c", script]).stderr(said));
+    assert_eq!(finish_started(run.expect("it starts")).code, 0);
+    let (said, work) = (bench.scratch.read("said"), format!("left behind: sh ({})", bench.written("pid")));
+    assert!(said.contains(&work) && said.lines().count() == 1, "{said}");
+}
+
+#[test]
 fn a_daemon_serves_the_work_and_is_then_stopped() {
     // The daemon keeps the pipe of `tee` open. The work is the end of a pipeline, and outlasts the grace of a leftover.
     let script = r#"exec > >(tee log | cat)

@@ -36,6 +36,7 @@ use super::stage::{Meaning, Overdue, Watch};
 use crate::job::args::{OnLost, OnRevoke, RunArgs};
 use crate::job::guardian::Awaited;
 use crate::job::process::caller::Caller;
+use crate::job::process::leftovers::Listing;
 use crate::job::process::signals;
 use crate::job::protocol::{
     Instruction, LeftoverAction, Received, Report, pack, receive_report, send_instruction,
@@ -45,6 +46,8 @@ use crate::job::words::JobReporter;
 /// How often the deadline is compared with what the guardian was told, at least and at most.
 const LOOK_MIN: Duration = Duration::from_millis(5);
 const LOOK_MAX: Duration = Duration::from_secs(1);
+/// `-q` hides a wait that no flag has asked for only this long, and for at most two TTLs.
+const HIDDEN_WAIT_MAX: Duration = Duration::from_mins(1);
 
 /// Watches over one command.
 pub(crate) struct Supervisor<'a> {
@@ -82,6 +85,10 @@ pub(crate) struct Supervisor<'a> {
     waits_for_children: bool,
     /// During that wait.
     child_wait: Option<ChildWait>,
+    /// Warnings are not printed.
+    is_quiet: bool,
+    /// When to report a wait that `-q` has hidden, and its processes.
+    hidden_wait: Option<(BootTime, Listing)>,
 }
 
 impl<'a> Supervisor<'a> {
@@ -125,6 +132,8 @@ impl<'a> Supervisor<'a> {
             awaited: Awaited::of(args),
             waits_for_children: false,
             child_wait: None,
+            is_quiet: args.quiet && !args.json,
+            hidden_wait: None,
         }
     }
 
@@ -252,6 +261,9 @@ impl<'a> Supervisor<'a> {
         if self.context.now() >= self.give_back_at {
             self.give_back();
         }
+        if let Some((_, work)) = self.hidden_wait.take_if(|(due, _)| self.context.now() >= *due) {
+            self.told.long_wait(&work);
+        }
     }
 
     fn announce_limit(&self) {
@@ -362,11 +374,15 @@ impl<'a> Supervisor<'a> {
         }
     }
 
-    fn left_behind(&self, step: LeftoverAction, count: i32, who: &str) {
+    fn left_behind(&mut self, step: LeftoverAction, count: i32, who: &str) {
         let is_unexpected = self.awaited == Awaited::Work
             && self.child_wait.is_some_and(|wait| !wait.was_stopped())
             && self.watch.loss().is_none();
         self.told.left_behind(step, count, who, self.plan, is_unexpected);
+        self.hidden_wait = (self.is_quiet && is_unexpected && step == LeftoverAction::Wait).then(|| {
+            let due = self.context.now() + HIDDEN_WAIT_MAX.min(self.lease.ttl() * 2);
+            (due, Listing { count, who: who.to_owned() })
+        });
     }
 
     /// The command's first process has ended.
@@ -641,7 +657,7 @@ impl<'a> Supervisor<'a> {
         self.outcome(taken_over)
     }
 
-    fn outcome(self, taken_over: TakenOver) -> Outcome {
+    fn outcome(mut self, taken_over: TakenOver) -> Outcome {
         let TakenOver { killed, left, unknown, .. } = taken_over;
         let mut job = self.watch.job().unwrap_or(JobEnd::Unseen);
         if let Some(signal) = self.stopped_by.filter(|_| self.is_work_dropped) {
