@@ -130,6 +130,22 @@ fn a_command_replaces_the_file_only_if_it_succeeds() {
 }
 
 #[test]
+fn the_command_gets_signals_and_the_time_to_handle_them() {
+    let script = "trap 'sleep 0.5; seq 50000; echo >handled; exit 0' TERM USR1; echo >up; while :; do sleep 0.02; done";
+    for (signal, code) in [(Signal::TERM, 143), (Signal::USR1, 0)] {
+        let bench = with_report();
+        let args = ["fence", "j", "--token", "8", "--replace", "report", "--", "sh", "-c", script];
+        let fence = Proc::spawn(bench.program().args(args)).expect("it starts");
+        bench.written("up");
+        assert!(fence.signal(signal));
+        let ran = finish_started(fence);
+        assert!(ran.code == code && bench.exists("handled"), "{ran:?}");
+        assert_eq!(bench.scratch.read("report") == "old\n", code != 0);
+        assert_no_temporary_file(&bench);
+    }
+}
+
+#[test]
 fn empty_input_does_not_empty_a_file() {
     let bench = with_report();
     let ran = bench.ran(&["run", "j", "sh", "-c", "cat missing | $0 fence j --replace report", LEASEHOLD]);

@@ -13,7 +13,8 @@ use leasehold::{FencedFile, FencedFileError, LeaseName, Replacement, Token};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fs::{FileType, fstat};
 use rustix::io::retry_on_intr;
-use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
+use rustix::process::{Pid, Signal, kill_process};
+use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 
 use crate::context::child;
 use crate::job::Signals;
@@ -32,24 +33,34 @@ pub(super) fn run(
     let failed = |e| Failure::new(Exit::Internal, format_args!("{place} was not replaced: {e}"));
     let runs = EnclosingRuns::open();
     let signals_before = runs.signals();
-    // Caught, so that the temporary file is removed.
-    let signals = Signals::catch_these(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM], &[]).map_err(failed)?;
+    // Caught, so that the command gets them and the temporary file is removed.
+    let signals =
+        Signals::catch_these(&[SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2], &[]).map_err(failed)?;
     let mut new = FencedFile::new(path).begin().map_err(failure)?;
     let mut command = if argv.is_empty() { None } else { Some(child::spawn(argv, Stdio::piped())?) };
     let (stdin, stdout) = (io::stdin(), command.as_mut().and_then(|command| command.stdout.take()));
     let mut input = Some(stdout.as_ref().map_or_else(|| stdin.as_fd(), AsFd::as_fd));
     let (mut is_empty, mut buffer) = (true, vec![0; 1 << 16]);
-    while input.is_some() || command.is_some() {
+    let mut stopped_by = None;
+    // After a stop, the output is still read, so that the command's handler can print.
+    while command.is_some() || (input.is_some() && stopped_by.is_none()) {
         match copy_some(input, &signals, &mut buffer, &mut new).map_err(failed)? {
             Some(0) => input = None,
             Some(_) => is_empty = false,
             None => {}
         }
-        if let Some(&signal) = signals.take().first() {
-            return Ok(Ending::Interrupted(signal));
+        for signal in signals.take() {
+            let is_stop = command.is_none() || !matches!(signal, SIGUSR1 | SIGUSR2);
+            stopped_by = stopped_by.or(is_stop.then_some(signal));
+            // A run that stops its processes has signalled the command too, and a second signal may cut its handler short.
+            if !(is_stop && runs.has(Flag::CutShort))
+                && let (Some(command), Some(signal)) = (&command, Signal::from_named_raw(signal))
+            {
+                let _ = kill_process(Pid::from_child(command), signal);
+            }
         }
         match command.as_mut().map_or(Ok(None), |command| command.try_wait()).map_err(failed)? {
-            Some(status) if status.success() => command = None,
+            Some(status) if status.success() || stopped_by.is_some() => command = None,
             Some(status) if quiet => return Ok(child::ending(status)),
             Some(status) => {
                 let message = format_args!("{place} was not replaced: the command ended with {status}");
@@ -57,6 +68,9 @@ pub(super) fn run(
             }
             None => {}
         }
+    }
+    if let Some(signal) = stopped_by {
+        return Ok(Ending::Interrupted(signal));
     }
     // Before the checks, because it can take long.
     new.flush().map_err(failed)?;
