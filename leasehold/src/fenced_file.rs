@@ -181,7 +181,7 @@ impl Replacement {
         fresh.as_file().sync_all().map_err(failed)?;
         let mut mark = path.clone().into_os_string();
         mark.push(".fence");
-        let mark = Mark::locked(mark.into(), failed)?;
+        let mark = Mark::locked(mark.into(), fresh.as_file(), failed)?;
         mark.accept(&path, name, token, failed)?;
         let renamed = fresh.persist(&path).map_err(|e| failed(e.error))?;
         sys::sync_rename(folder_of(&path), &renamed).map_err(failed)
@@ -205,9 +205,25 @@ struct Mark {
 }
 
 impl Mark {
-    fn locked(path: PathBuf, failed: impl Fn(io::Error) -> FencedFileError) -> Result<Self, FencedFileError> {
-        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
-        let file = file.map_err(&failed)?;
+    /// A new mark gets the owner and group of `guarded`, so that a write by root does not lock the owner out.
+    fn open(path: &Path, guarded: &File) -> io::Result<File> {
+        match File::create_new(path) {
+            Ok(file) => sys::copy_owner(&guarded.metadata()?, &file).map(|_| file),
+            Err(e) if e.kind() == ErrorKind::AlreadyExists => {
+                OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)
+            }
+            Err(e) => Err(e),
+        }
+    }
+
+    fn locked(
+        path: PathBuf,
+        guarded: &File,
+        failed: impl Fn(io::Error) -> FencedFileError,
+    ) -> Result<Self, FencedFileError> {
+        let named =
+            |e: io::Error| io::Error::new(e.kind(), format!("cannot open its mark {}: {e}", path.display()));
+        let file = Self::open(&path, guarded).map_err(|e| failed(named(e)))?;
         let started = Instant::now();
         loop {
             match file.try_lock() {

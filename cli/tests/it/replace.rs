@@ -178,6 +178,8 @@ fn the_file_keeps_its_owner_group_and_acl() {
     );
     let now = report.metadata().expect("there");
     assert_eq!((now.uid(), now.gid(), now.mode() & 0o777, now.len()), (NOBODY, NOBODY, 0o640, 4));
+    let mark = bench.scratch.join("report.fence").metadata().expect("there");
+    assert_eq!((mark.uid(), mark.gid()), (NOBODY, NOBODY), "the owner can write next");
     let mut kept = [0; 256];
     let length = getxattr(&report, ACL, &mut kept[..]).expect("an ACL");
     assert_eq!(kept[..length], acl);
@@ -206,4 +208,13 @@ fn a_user_who_cannot_keep_the_owner_locks_no_reader_out() {
         let now = fs::read_to_string(&report).expect("there");
         assert_eq!((ran.code, now.as_str()), (code, content), "{access:?}: {ran:?}");
     }
+}
+
+#[test]
+fn a_mark_that_cannot_be_opened_is_named() {
+    let bench = with_report();
+    fs::create_dir(bench.path("report.fence")).expect("own directory");
+    let ran = bench.ran(&["fence", "j", "--token", "8", "--replace", "report", "--", "true"]);
+    assert!(ran.code == 70 && ran.stderr.contains("report.fence: "), "{ran:?}");
+    assert_untouched(&bench, ran);
 }

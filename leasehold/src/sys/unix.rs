@@ -16,12 +16,18 @@ pub(crate) fn temporary_file(prefix: &str, directory: &Path) -> io::Result<Named
     tempfile::Builder::new().prefix(prefix).permissions(Permissions::from_mode(0o666)).tempfile_in(directory)
 }
 
-/// Gives `new` the owner, group and permissions of the file at `path`. Returns false if the owner or the group cannot be
-/// kept, and that changes who may read the file.
-pub(crate) fn copy_access(path: &Path, old: &Metadata, new: &File) -> io::Result<bool> {
+/// Gives `new` the owner and the group of `old`, as far as this user may. Returns whether it has each of them.
+pub(crate) fn copy_owner(old: &Metadata, new: &File) -> io::Result<(bool, bool)> {
     let own = new.metadata()?;
     let has_group = own.gid() == old.gid() || fchown(new, None, Some(old.gid())).is_ok();
     let has_owner = own.uid() == old.uid() || fchown(new, Some(old.uid()), None).is_ok();
+    Ok((has_owner, has_group))
+}
+
+/// Gives `new` the owner, group and permissions of the file at `path`. Returns false if the owner or the group cannot be
+/// kept, and that changes who may read the file.
+pub(crate) fn copy_access(path: &Path, old: &Metadata, new: &File) -> io::Result<bool> {
+    let (has_owner, has_group) = copy_owner(old, new)?;
     #[cfg(target_os = "linux")]
     copy_acl(path, new)?;
     #[cfg(not(target_os = "linux"))]

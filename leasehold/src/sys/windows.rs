@@ -19,6 +19,11 @@ pub(crate) fn temporary_file(prefix: &str, directory: &Path) -> io::Result<Named
     tempfile::Builder::new().prefix(prefix).tempfile_in(directory)
 }
 
+/// Who may write a file follows from its directory.
+pub(crate) fn copy_owner(_old: &Metadata, _new: &File) -> io::Result<(bool, bool)> {
+    Ok((true, true))
+}
+
 /// Copies the read-only attribute. Who may read the file follows from its directory.
 pub(crate) fn copy_access(_path: &Path, old: &Metadata, new: &File) -> io::Result<bool> {
     new.set_permissions(old.permissions()).map(|()| true)
