@@ -89,6 +89,9 @@ pub enum FencedFileError {
         "{0} has an owner or a group that this user cannot keep, so a reader would lose access: nothing was written. Write it as root or as an owner who is in its group, or let everybody read it"
     )]
     OtherOwner(PathBuf),
+    /// The path is a directory, a FIFO, a device, a socket or a dangling symbolic link.
+    #[error("{0} is not a regular file or a link to one: nothing was written")]
+    NotAFile(PathBuf),
     /// The operating system refused something. The file has its old content, or the new one, whole.
     #[error("{path} could not be replaced: {source}")]
     Io {
@@ -132,13 +135,16 @@ impl FencedFile {
     /// Begins a replacement whose content the caller writes. The file changes only at [`Replacement::commit`].
     ///
     /// # Errors
-    /// [`FencedFileError::OtherOwner`] and [`FencedFileError::Io`].
+    /// [`FencedFileError::NotAFile`], [`FencedFileError::OtherOwner`] and [`FencedFileError::Io`].
     pub fn begin(&self) -> Result<Replacement, FencedFileError> {
         let failed = |e| self.failed(e);
         let path = match self.path.canonicalize() {
             Err(e) if e.kind() == ErrorKind::NotFound => self.path.clone(),
             path => path.map_err(failed)?,
         };
+        if path.symlink_metadata().is_ok_and(|old| !old.is_file()) {
+            return Err(FencedFileError::NotAFile(self.path.clone()));
+        }
         let fresh = sys::temporary_file(".leasehold-", folder_of(&path)).map_err(failed)?;
         match path.metadata() {
             Ok(old) if sys::copy_access(&path, &old, fresh.as_file()).map_err(failed)? => {}

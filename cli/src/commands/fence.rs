@@ -43,6 +43,11 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
         ));
     }
     if let Some(path) = &args.replace {
+        // As from `-- $UNSET`, which would otherwise read stdin.
+        if args.argv.is_empty() && crate::context::command_line::WORDS.last().is_some_and(|word| word == "--")
+        {
+            return Err(Failure::usage("no command follows `--`: give one, or leave `--` out to read stdin"));
+        }
         // A file that has its mark under the name of the job's permit keeps it there.
         let name = if is_marked_by(path, lease) { lease } else { &args.name };
         return replace::run(path, name, token, &args.argv, quiet);

@@ -218,3 +218,19 @@ fn a_mark_that_cannot_be_opened_is_named() {
     assert!(ran.code == 70 && ran.stderr.contains("report.fence: "), "{ran:?}");
     assert_untouched(&bench, ran);
 }
+
+#[test]
+fn only_a_regular_file_is_replaced_and_a_missing_command_is_refused() {
+    let bench = with_report();
+    for (script, cause) in [
+        ("mkfifo fifo; echo new | $0 fence j --token 8 --replace fifo", "not a regular file"),
+        ("ln -s missing link; echo new | $0 fence j --token 8 --replace link", "not a regular file"),
+        ("echo new | $0 fence j --token 8 --replace report -- $UNSET", "no command follows"),
+    ] {
+        let ran = finish(&mut bench.program_around(&["sh", "-c", script, LEASEHOLD]));
+        assert!(ran.code == 64 && ran.stderr.contains(cause), "{script}: {ran:?}");
+    }
+    assert!(!bench.scratch.join("fifo").is_file() && bench.scratch.join("link").is_symlink());
+    assert_untouched(&bench, "no command");
+    assert_no_temporary_file(&bench);
+}

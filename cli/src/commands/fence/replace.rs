@@ -128,6 +128,7 @@ fn copy_some(
 fn failure(error: FencedFileError) -> Failure {
     let exit = match &error {
         FencedFileError::OtherName { .. } | FencedFileError::NewerFormat(_) => Exit::Config,
+        FencedFileError::NotAFile(_) => Exit::Usage,
         FencedFileError::Busy(_) => Exit::Unavailable,
         FencedFileError::OtherOwner(_) => Exit::Permission,
         _ => Exit::Internal,
