@@ -123,6 +123,9 @@ fn a_project_has_one_store_in_every_directory() {
         finish(bench.program_without_store().current_dir(bench.path(dir)).args(line.split(' '))).code
     };
     assert_eq!(code("src/deep", "run -n j -- true"), 75);
+    std::fs::create_dir(bench.path("linked")).expect("made");
+    symlink("../leasehold.toml", bench.path("linked/leasehold.toml")).expect("linked");
+    assert_eq!(code("linked", "run -n j -- true"), 75);
     assert_eq!(code("other", "--config ../leasehold.toml run -n j -- true"), 75);
     assert_eq!(code("other", "run -n j -- true"), 0, "the nearest file wins");
     let job =

@@ -117,7 +117,9 @@ impl Surroundings {
         };
         let origin = format!("stores.{name}.url in {}", file.display());
         let text = self.expand(url).map_err(|e| Failure::config(format_args!("{origin}: {e}")))?;
-        let text = relative_to(text, file.parent().unwrap_or(file));
+        // Otherwise each link to the file would have a database of its own.
+        let target = file.canonicalize().ok().filter(|_| file.is_symlink());
+        let text = relative_to(text, target.as_ref().unwrap_or(file).parent().unwrap_or(file));
         let store = self.parse(text, Some(name.to_owned()), &origin)?;
         Ok(Store { from_variable, ..store })
     }
