@@ -139,7 +139,7 @@ fn a_key_is_forgotten_by_its_age() {
 
 #[test]
 fn a_job_that_exits_cleanly_when_it_is_stopped_runs_again() {
-    let job = "trap 'exit 0' TERM HUP QUIT; [ -e up ] || { echo up >up; while :; do sleep 0.05 & wait; done; }; echo finished";
+    let job = "trap 'exit 0' TERM HUP QUIT; [ -e up ] || { echo up >up; while :; do sleep 0.05; done; }; echo finished";
     for signal in [None, Some(Signal::TERM), Some(Signal::HUP), Some(Signal::QUIT)] {
         let bench = Bench::new();
         let line = [&words("run --ttl 6s --on-revoke stop --once-per 36500d j -c")[..], &[job]].concat();

@@ -16,7 +16,7 @@ fn run(bench: &Bench, script: &str) -> Ran {
 fn a_job_that_exits_cleanly_when_it_is_stopped_keeps_its_log() {
     let job = r#"trap 'exit 0' TERM
         $0 step j charge -- sh -c 'echo x >>charged'
-        [ -e up ] || { echo up >up; while :; do sleep 0.05 & wait; done; }"#;
+        [ -e up ] || { echo up >up; while :; do sleep 0.05; done; }"#;
     for is_revoked in [true, false] {
         let bench = Bench::new();
         let flags = ["--ttl", "6s", "--on-revoke", "stop", "--steps", "today"];
