@@ -29,10 +29,13 @@ impl Entry {
         self.last_call.unwrap_or(began) + moment
     }
 
-    /// Until when a clean-up's progress prolongs its last moment.
+    /// Until when a clean-up's progress, or a waiter's removal, prolongs its last moment.
     pub(crate) fn progress_ends(&self, began: BootTime) -> BootTime {
-        let is_clean_up = matches!(self.kind, WriteKind::Cleanup | WriteKind::Leave);
-        let progressed_at = self.progressed_at.filter(|_| is_clean_up && self.error.is_none());
+        if self.kind == WriteKind::Leave {
+            return self.helps_until;
+        }
+        let progressed_at =
+            self.progressed_at.filter(|_| self.kind == WriteKind::Cleanup && self.error.is_none());
         progressed_at
             .map_or(BootTime::ZERO, |at| (at + SILENCE).min(self.last_call.unwrap_or(began) + CLEANUP_MAX))
     }

@@ -91,7 +91,7 @@ const IDLE_SLOTS_MAX: usize = 256;
 pub(crate) struct Entry {
     pub(crate) kind: WriteKind,
     pub(crate) since: BootTime,
-    /// Until when a record or a release is worth delaying an exit.
+    /// Until when a record, a release or a leave is worth delaying an exit.
     pub(crate) helps_until: BootTime,
     /// When an exit first gave it a last moment, which is granted only once.
     pub(crate) last_call: Option<BootTime>,

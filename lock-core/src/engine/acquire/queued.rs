@@ -7,10 +7,14 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 
 use crate::types::sync::guarded;
-use crate::{LeaseClient, LeaseName, OwnerId, QueueEntry, Waiter, WriteKind};
+use crate::{Expiry, LeaseClient, LeaseName, OwnerId, QueueEntry, Waiter, WriteKind};
 
 /// How long a caller stays for the removal of its entry.
 const LEAVE_LIMIT: Duration = Duration::from_millis(250);
+
+/// How long an exit waits for the removal of an entry that expires within seconds anyway. One that lives as long as its session
+/// would block the name for a whole TTL, so it gets all the time that the removal has.
+const EXIT_LIMIT: Duration = Duration::from_secs(2);
 
 /// The waiter of one acquire, if it has one. Dropping this removes the entry in the background.
 pub(super) struct Queued<'a> {
@@ -43,8 +47,9 @@ impl<'a> Queued<'a> {
     fn remove(&mut self) -> Option<tokio::task::JoinHandle<()>> {
         let (_, mut waiter) = self.waiter.take().filter(|_| !self.client.is_inherited())?;
         let (context, now) = (self.client.0.watchdog.context(), self.client.now());
-        let ticket = self.client.0.pending.add(WriteKind::Leave, self.name, now, now);
-        ticket.progress()(now);
+        let is_in_session = matches!(self.client.profile().expiry, Expiry::Session | Expiry::Mixed);
+        let helps_until = now + if is_in_session { QueueEntry::TTL_MAX } else { EXIT_LIMIT };
+        let ticket = self.client.0.pending.add(WriteKind::Leave, self.name, now, helps_until);
         let io = context.io().clone();
         let mut removal: BoxFuture<'static, ()> = Box::pin(async move {
             // By then the entry has expired, or a backend whose entries last longer takes over when its waiter is dropped.

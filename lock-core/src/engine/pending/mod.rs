@@ -6,7 +6,7 @@
 //! | Record | for five minutes or one TTL, whichever is longer | as long |
 //! | Release | while the grant may exist | as long, and a minute at most |
 //! | Clean-up | for one TTL | up to two seconds; six while its requests succeed |
-//! | Leave | for six seconds | up to two seconds |
+//! | Leave | for six seconds | up to two seconds; six if the entry belongs to a session |
 //! | History | while its queue lives | a second; five while its requests succeed |
 //! | Replica | never | 300 ms |
 //!
