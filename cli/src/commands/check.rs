@@ -29,7 +29,7 @@ pub(crate) fn run(
     CheckArgs { name, token, quiet }: CheckArgs,
 ) -> Result<Ending, Failure> {
     let (name, token) = (name.map_or_else(name_of_job, Ok)?, token.map_or_else(token_of_job, Ok)?);
-    let in_job = InJob::new(target, quiet, token, crate::job::deadline::has_passed);
+    let in_job = InJob::new(target, quiet, crate::job::deadline::has_passed);
     in_job.ask(async |client| {
         // Readers share a token: one that was forced out must not pass for the others.
         let own = crate::context::job_env::fingerprint(&name, token);

@@ -52,7 +52,7 @@ pub(crate) fn run(target: Target<'_>, args: &FenceArgs) -> Result<Ending, Failur
         let name = if is_marked_by(path, lease) { lease } else { &args.name };
         return replace::run(path, name, token, &args.argv, quiet);
     }
-    let in_job = InJob::new(target, quiet, token, crate::job::deadline::has_passed);
+    let in_job = InJob::new(target, quiet, crate::job::deadline::has_passed);
     in_job.ask(async |client| {
         let fenced = client.backend().facets().fenced.ok_or_else(|| {
             Failure::config(format_args!("{} stores do not support fences", client.profile().name))

@@ -75,7 +75,7 @@ pub(crate) fn run(target: Target<'_>, args: &StepArgs) -> Result<Ending, Failure
     let runtime = connect::runtime()?;
     let watchdog = connect::watchdog()?;
     let reporter = Reporter::new(args.quiet, false, false);
-    let in_job = InJob::new(target, args.quiet, token, crate::job::deadline::has_passed);
+    let in_job = InJob::new(target, args.quiet, crate::job::deadline::has_passed);
     let client = runtime.block_on(in_job.connect(&store, &watchdog))?;
     let opened = runtime.block_on(in_job.repeat(async || {
         let inspection = client.inspect(name).await?;

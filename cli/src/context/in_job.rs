@@ -18,19 +18,22 @@ pub(crate) struct InJob<'a> {
     reporter: Reporter,
     /// None outside a job, and under an explicit `--op-timeout`.
     retry: Option<Retry>,
-    token: Token,
+    patience: Patience,
     has_passed: fn(Token) -> bool,
 }
 
 impl<'a> InJob<'a> {
-    /// `has_passed` tells whether the deadline of the job that holds `token` has passed.
-    pub(crate) fn new(target: Target<'a>, quiet: bool, token: Token, has_passed: fn(Token) -> bool) -> Self {
+    /// `has_passed` tells whether the deadline of the job that holds a token has passed.
+    pub(crate) fn new(target: Target<'a>, quiet: bool, has_passed: fn(Token) -> bool) -> Self {
         let retry = job_env::ttl().filter(|_| !target.is_timeout_given).map(|ttl| match target.store {
             // The run has reached this store with these permissions, so a failure is no mistake in the setup.
             None => Retry::of_connection(OUTAGE_MAX.max(ttl)).through_denials(),
             Some(_) => Retry::of_connection(ttl),
         });
-        InJob { target, reporter: Reporter::new(quiet, false, false), retry, token, has_passed }
+        // Under an explicit `--op-timeout`, a job's command still waits that long for a store that is restarting.
+        let patience =
+            if job_env::ttl().is_some() && retry.is_none() { Patience::Retry } else { Patience::None };
+        InJob { target, reporter: Reporter::new(quiet, false, false), retry, patience, has_passed }
     }
 
     /// Connects, runs `work`, which must be safe to repeat, and closes the store.
@@ -52,7 +55,7 @@ impl<'a> InJob<'a> {
     }
 
     pub(crate) async fn connect(&self, store: &Store, watchdog: &Watchdog) -> Result<LeaseClient, Failure> {
-        self.repeat(async || client(store, watchdog, self.target, Patience::None).await).await
+        self.repeat(async || client(store, watchdog, self.target, self.patience).await).await
     }
 
     /// Repeats `call` after a passing error, until the job's lease has ended.
@@ -66,7 +69,7 @@ impl<'a> InJob<'a> {
             };
             let (now, is_new) = (SystemClock.now(), retry.failing_since().is_none());
             let Some(next) = retry.next(failure.setback, tried, now) else { return Err(failure) };
-            if (self.has_passed)(self.token) {
+            if job_env::token_of_job().is_ok_and(self.has_passed) {
                 let message = format_args!(
                     "the job's lease has ended during an outage ({}). Stop the work",
                     failure.message

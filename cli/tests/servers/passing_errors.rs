@@ -85,6 +85,25 @@ fn the_commands_of_a_job_outlast_an_outage_that_its_lease_outlasts() {
 }
 
 #[test]
+fn a_command_of_a_job_waits_for_its_own_timeout() {
+    let (bench, server) = (Bench::new(), RedisServer::plain().expect("a server"));
+    let proxy = server.proxy().expect("a proxy");
+    let job = r#"echo >on; until [ -e go ]; do sleep 0.05; done; "$0" --op-timeout 2s check; echo $? >code"#;
+    let mut run = bench.program();
+    let program = run.get_program().to_owned();
+    run.args(["--store", &server.url_at(proxy.addr(), None), "run", "j", "sh", "-c", job]).arg(program);
+    let run = Proc::spawn(&mut run).expect("it starts");
+    bench.written("on");
+    proxy.refuse();
+    let began = std::time::Instant::now();
+    std::fs::write(bench.scratch.join("go"), "").expect("written");
+    bench.written("code");
+    assert!(began.elapsed().as_secs() >= 1, "it gave up after {:?}", began.elapsed());
+    proxy.accept();
+    assert_eq!((bench.scratch.read("code").trim(), finish_started(run).code), ("69", 0));
+}
+
+#[test]
 fn the_commands_of_a_job_stop_waiting_when_its_lease_has_ended() {
     assert_eq!(commands_of_a_job_in_an_outage(&["--ttl", "3s", "--on-lost", "warn"], false), ["76"; 3]);
 }
