@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use leasehold::backend::Setback;
 use leasehold::{
     ForceRelease, HoldMode, Holder, Holders, Inspection, LeaseClient, LeaseName, Released, Token,
 };
@@ -10,6 +11,7 @@ use leasehold::{
 use crate::context::admin::{admin, is_held_with, is_taken, unheld};
 use crate::context::connect::Target;
 use crate::context::history::Recording;
+use crate::context::outage::briefly;
 use crate::context::timing::ask_store;
 use crate::context::values::{fingerprint, line, name, token};
 use crate::output::duration::{parse, show};
@@ -240,7 +242,15 @@ async fn force_grant(
             format_args!("{name:?} is no longer held with token {token}: {now}. Nothing changed"),
         )
     };
-    match admin.force_release(&request).await? {
+    // Only the request is repeated: a second command would find the name kept, and free it.
+    let forced = briefly(client.operation_timeout(), async || Ok(admin.force_release(&request).await?)).await;
+    let advice =
+        "Inspect the name before you retry: if it is kept, the same command frees it beside the old holder";
+    let advised = |failure: Failure| match failure.setback {
+        Setback::Permanent | Setback::Denied => failure,
+        _ => Failure { message: format!("{}. {advice}", failure.message), ..failure },
+    };
+    match forced.map_err(advised)? {
         Released::Released => {
             on_ended();
             let kept = afterwards(keep_for);

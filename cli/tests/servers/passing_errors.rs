@@ -46,6 +46,33 @@ fn commands_that_read_repeat_a_failed_request() {
     }
 }
 
+#[test]
+fn a_forced_release_whose_reply_was_lost_still_keeps_the_name() {
+    let (bench, server) = (Bench::new(), RedisServer::plain().expect("a server"));
+    let proxy = server.proxy().expect("a proxy");
+    let (direct, relayed) = (server.url(), server.url_at(proxy.addr(), None));
+    let client = leasehold::blocking::client(&direct).expect("connected");
+    // The first forced release makes the server know its script, so that the lost reply is that of a write.
+    for (name, cuts) in [("warm", 0), ("job", 1)] {
+        let lease = client.lock(name).try_acquire().expect("free");
+        let lose =
+            || proxy.once(When::reply_to_request().containing("it hangs"), Action::Lose(Ending::Close));
+        let (cut, token) = ((cuts > 0).then(lose), lease.token().to_string());
+        let ran = bench.ran(&[
+            "--store",
+            &relayed,
+            "force-release",
+            name,
+            "--token",
+            &token,
+            "--reason",
+            "it hangs",
+        ]);
+        assert_eq!((ran.code, cut.map_or(0, |cut| cut.hits())), (0, cuts), "{ran:?}");
+        assert_eq!(bench.ran(&["--store", &direct, "run", "-n", name, "true"]).code, 75);
+    }
+}
+
 /// Runs `check`, `fence` and `step` in a job while the store refuses connections, and returns their exit codes.
 fn commands_of_a_job_in_an_outage(options: &[&str], store_returns: bool) -> [String; 3] {
     let (bench, server) = (Bench::new(), RedisServer::plain().expect("a server"));
