@@ -229,7 +229,8 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
 }
 
 const REFUSED: &str = "the server refuses the connection: see its log for the reason";
-pub(crate) const NO_AUTHORITY: &str = "no certificate authority is trusted: give one in PEM with tls_ca";
+pub(crate) const NO_AUTHORITY: &str = "no certificate authority is trusted: give one in PEM with tls_ca. Without \
+    it, a file in PGSSLROOTCERT or ~/.postgresql/root.crt must have a certificate";
 pub(crate) const OTHER_AUTHORITY: &str = "the server's certificate is not signed by an authority in PGSSLROOTCERT or, if that is \
     unset, in ~/.postgresql/root.crt: give its authority with sslrootcert=FILE, or write sslrootcert=system";
 

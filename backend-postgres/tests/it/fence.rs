@@ -259,6 +259,10 @@ async fn a_transaction_that_locks_a_mark_has_an_idle_timeout() {
                 _ => run(&mut tx, "INSERT INTO report VALUES (8)").await,
             }
             let inside: String = sqlx::query_scalar(SHOW).fetch_one(&mut *tx).await.expect("shown");
+            let same = "SELECT count(DISTINCT setting) FROM pg_settings \
+                        WHERE name IN ('tcp_user_timeout', 'idle_in_transaction_session_timeout')";
+            let values: i64 = sqlx::query_scalar(same).fetch_one(&mut *tx).await.expect("shown");
+            assert_eq!(values, 1, "the socket has another limit after {way}");
             tx.commit().await.expect("committed");
             let after: String = sqlx::query_scalar(SHOW).fetch_one(&mut user).await.expect("shown");
             assert_eq!((inside.as_str(), after.as_str()), (expected, own), "{way}");
