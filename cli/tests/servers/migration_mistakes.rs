@@ -341,7 +341,8 @@ fn doctor_and_history_see_through_the_url() {
 
     let url = fleet.prepare(&fleet.old, &format!("{}?allow_eviction=1", fleet.new));
     record(&url, "without-table");
-    assert!(history(&fleet.old).contains("without-table"));
+    // A local file belongs to one store, and that of the target outlasts the migration.
+    assert!([&url, &fleet.new].iter().all(|url| history(url).contains("without-table")));
     fleet.servers[1].must(["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"]);
     let examined = fleet.bench.ran(&["doctor", "--store", &url]).stdout;
     assert!(examined.contains("LH201 warning: target store: "), "{examined}");
