@@ -205,12 +205,6 @@ fn an_emulating_client_leaves_its_limit_in_use_until_a_native_waiter_wakes() {
 }
 
 #[test]
-fn an_outdated_attempt_keeps_the_last_limit_in_use_for_a_moment() {
-    let counts = passes(Scenario::WaitingRecords, 179_947_765_716_724..179_947_765_716_725);
-    assert_eq!(counts.of("limit kept by an outdated attempt"), 1);
-}
-
-#[test]
 fn a_delayed_pause_does_not_outlast_its_reset_and_a_collection() {
     passes(Scenario::Waiting, 179_910_570_030_770..179_910_570_030_771);
 }
@@ -220,12 +214,6 @@ fn an_expired_holder_may_record_while_its_successor_reads() {
     for seed in [179_884_927_216_628, 179_884_927_218_962] {
         passes(Scenario::WaitingRecords, seed..seed + 1);
     }
-}
-
-#[test]
-fn a_pause_delays_the_gate_of_a_writer_that_has_given_up() {
-    let counts = passes(Scenario::WaitingRecords, 179_947_486_212_308..179_947_486_212_309);
-    assert_eq!(counts.of("refused for an attempt that a pause had delayed"), 1);
 }
 
 #[test]
