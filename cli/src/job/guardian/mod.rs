@@ -25,6 +25,7 @@
 //! The wrapper prints what the guardian reports. The guardian prints one line itself: why it killed the tree of a
 //! wrapper that died.
 
+mod awaited;
 mod spawn;
 mod wait;
 
@@ -58,9 +59,9 @@ use super::words;
 use super::wrapper::behind::Behind;
 use super::wrapper::deadline::{DeadlineFile, Flag};
 use crate::output::report::Reporter;
+pub(crate) use awaited::Awaited;
+use awaited::Wait;
 use spawn::{Files, Group};
-pub(crate) use wait::Awaited;
-use wait::Wait;
 
 /// The hidden word that makes the program a guardian.
 pub(crate) const WORD: &str = "__guardian";

@@ -3,52 +3,11 @@
 use leasehold::{BootTime, Clock, SystemClock};
 use rustix::process::{Pid, Signal, WaitStatus};
 
+use super::awaited::{Awaited, Wait};
 use super::{Guardian, Phase};
-use crate::job::args::RunArgs;
 use crate::job::process::background::{QUIET_WAIT, WORK_LOOK, Work};
 use crate::job::protocol::{LeftoverAction, Report};
 use crate::job::wrapper::deadline::Flag;
-
-/// Which processes keep the lease after the command has ended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Awaited {
-    /// `--stop-children`.
-    Nobody,
-    /// The work of a command that has succeeded. A failed one may not have got as far as ending its helpers.
-    #[default]
-    Work,
-    /// `--wait-for-children`.
-    Everybody,
-}
-
-impl Awaited {
-    pub(super) const ALL: [Self; 3] = [Self::Nobody, Self::Work, Self::Everybody];
-
-    pub(crate) fn of(args: &RunArgs) -> Self {
-        match (args.stop_children, args.wait_for_children) {
-            (true, _) => Self::Nobody,
-            (_, true) => Self::Everybody,
-            _ => Self::Work,
-        }
-    }
-
-    /// In the guardian's command line.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Self::Nobody => "nobody",
-            Self::Work => "work",
-            Self::Everybody => "everybody",
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Wait {
-    command: i32,
-    /// What the last look found.
-    work: Work,
-    report_at: BootTime,
-}
 
 impl Guardian {
     /// The command has ended, and has left processes.
