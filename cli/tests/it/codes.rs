@@ -146,7 +146,7 @@ fn a_wrong_command_line_is_usage_and_asks_no_store() {
 #[test]
 fn names_and_arguments_go_through_as_they_are() {
     let bench = Bench::new();
-    for name in ["a/b", "..", "🐂 ox", "é", "a%2Fb", "--", "--ttl", "-n", " "] {
+    for name in ["a/b", "..", "🐂 ox", "é", "a%2Fb", "--", "--ttl", "-n", "a  b"] {
         let ran = bench.ran(&["run", "--", name, "sh", "-c", "printf '%s' \"$LEASEHOLD_NAME\""]);
         assert_eq!((ran.code, ran.stdout.as_str()), (0, name), "{ran:?}");
     }

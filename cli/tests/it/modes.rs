@@ -163,7 +163,10 @@ fn contradictory_modes_are_usage_errors() {
 fn a_url_in_place_of_a_name_or_a_placeholder_in_a_url_is_pointed_out() {
     let bench = Bench::new();
     let ran = bench.ran(&["run", "postgres://app:hunter2@db/app", "true"]);
-    assert!(ran.stderr.contains("--store") && !ran.stderr.contains("hunter2"), "{ran:?}");
+    assert!(
+        ran.code == 64 && ran.stderr.contains("as the store") && !ran.stderr.contains("hunter2"),
+        "{ran:?}"
+    );
     let url = format!("migrate:?id=0123456789abcdef&from=SOURCE_URL&to={}", bench.url());
     let ran = bench.ran(&["--store", &url, "run", "j", "true"]);
     assert!(ran.code == 78 && ran.stderr.contains("placeholder SOURCE_URL"), "{ran:?}");
