@@ -158,13 +158,14 @@ fn a_call_may_take_many_round_trips() {
 #[test]
 fn a_timeout_in_place_of_an_expected_refusal_is_a_timing_failure() {
     let acquires = AtomicUsize::new(0);
-    // The first acquire is the writer's. The second is a reader's, which the case expects to be refused.
+    // The first acquire is the writer's. The others are a reader's try, which the case expects to be refused.
     let before =
-        move |op: &str, _: &str| match op == "acquire" && acquires.fetch_add(1, Ordering::Relaxed) == 1 {
+        move |op: &str, _: &str| match op == "acquire" && acquires.fetch_add(1, Ordering::Relaxed) >= 1 {
             true => Step::TimeOut,
             false => Step::Pass,
         };
-    let factory = Setup { is_virtual: true, ..Setup::with(before) }.factory();
+    // In real time, because the try pauses between its repeats.
+    let factory = Setup { is_virtual: false, ..Setup::with(before) }.factory();
     let why = run_case(case("shared/readers_and_writers_exclude_each_other"), &factory, Limits::default());
     let why = why.expect_err("a call timed out");
     assert!(why.starts_with("timing failure") && why.contains("no response"), "{why}");

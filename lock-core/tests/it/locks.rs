@@ -50,6 +50,7 @@ async fn bad_input_is_rejected_before_any_acquire() -> Result<(), Error> {
     assert!(matches!(client.lock("").acquire().await, Err(Error::Name(_))));
     assert!(matches!(lock.clone().label("a\nb").acquire().await, Err(Error::Holder(_))));
     assert!(matches!(lock.clone().limit(2).ttl(Duration::ZERO).acquire().await, Err(Error::Settings(_))));
+    let lock = lock.settings(Settings::new().outage_limit(Duration::ZERO));
     assert!(
         matches!(lock.try_acquire().await, Err(Error::Backend(_))),
         "an earlier call met the planned fault"

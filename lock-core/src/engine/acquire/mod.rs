@@ -68,6 +68,7 @@ impl<'a> Waiting<'a> {
         let now = wait.map_or(BootTime::ZERO, |_| client.now());
         let mut state = WaitState::new(now, wait, settings.outage_limit);
         state.patience = client.0.operation_timeout;
+        state.repeat_limit = client.0.operation_timeout.min(settings.ttl);
         if settings.outlasts_denials {
             state.denial_limit = Retry::DOUBT_MAX;
         }

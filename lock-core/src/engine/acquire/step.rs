@@ -182,8 +182,10 @@ pub(super) struct WaitState {
     retry: Retry,
     /// For how long denials are retried.
     pub(super) denial_limit: Duration,
-    /// For how long after the deadline other clients' steps are waited out, and failed requests are repeated.
+    /// For how long after the deadline other clients' steps are waited out.
     pub(super) patience: Duration,
+    /// The time within which a request that fails after the deadline is repeated: that of one attempt.
+    pub(super) repeat_limit: Duration,
     /// The mean round trip of the last attempt on a slow link, and otherwise all its time.
     pub(super) round_trip: Duration,
     /// The store's last response, or the end of the last wait.
@@ -235,6 +237,7 @@ impl WaitState {
             denial_limit: retry.outage_limit.min(Retry::DOUBT_MAX),
             retry,
             patience: LeaseClient::OPERATION_TIMEOUT,
+            repeat_limit: LeaseClient::OPERATION_TIMEOUT,
             round_trip: Duration::ZERO,
             answered: now,
             leftover: Leftover::Nothing,
@@ -463,6 +466,7 @@ impl WaitState {
     /// `since` is zero for a failure that no request has timed.
     fn failed(&mut self, setback: Setback, since: BootTime, now: BootTime) -> Action {
         (self.acquire.lag, self.repeats_until) = (None, BootTime::MAX);
+        let is_first = self.retry.failing_since().is_none();
         self.retry.note_failure(self.answered.max(since));
         if !setback.is_outage() {
             self.answered = now;
@@ -472,6 +476,8 @@ impl WaitState {
         if now < self.deadline() {
             return Action::BackOff(next.min(self.deadline()));
         }
+        // One failure is most likely a broken connection, and the caller is in a hurry.
+        let next = if is_first { now } else { next };
         // A gate or a guard is part of another attempt, which is repeated as a whole.
         let may_repeat = self.acquire.role != Role::Internal && self.leftover != Leftover::Obstacle;
         let is_repeated = may_repeat
@@ -481,8 +487,11 @@ impl WaitState {
                     if self.is_immediate() || self.leftover == Leftover::Grant =>
                 {
                     let began = self.retry.failing_since().unwrap_or(now);
-                    self.repeats_until = began + self.patience;
-                    next < began + Retry::of_try(self.patience).limit
+                    self.repeats_until = began + self.repeat_limit;
+                    // A repeat that is cut short would turn a clear refusal of service into an unknown outcome.
+                    let fits =
+                        self.leftover == Leftover::Grant || next + now.since(sent_at) < self.repeats_until;
+                    fits && next < began + Retry::of_try(self.repeat_limit).limit
                 }
                 _ => false,
             };

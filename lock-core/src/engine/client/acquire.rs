@@ -5,8 +5,8 @@ use crate::{AcquireError, Contention, Lease, LeaseClient, LeaseName, Settings, T
 
 impl LeaseClient {
     /// Acquires the name unless somebody holds it. A request that fails is repeated under the same owner, within the
-    /// operation timeout or a shorter [`Settings::outage_limit`], and an attempt takes at most the TTL. If this client has just
-    /// dropped a guard of the name, that release comes first, with a timeout of its own.
+    /// operation timeout, the TTL and any [`Settings::outage_limit`]. If this client has just dropped a guard of the name, that
+    /// release comes first, with a timeout of its own.
     ///
     /// A held name also returns `Ok`, so match on the result. [`Lock::try_acquire`](crate::Lock::try_acquire)
     /// returns an error instead.
