@@ -30,7 +30,7 @@ async fn the_first_waiters_behind_several_readers_are_listed_whoever_wrote_them(
     // Nodes as the releases write them.
     let record = |info| format!("leasehold-zk lease 1\n0\n1\n30000\n1790000000654\n0\n{info}\n");
     let planted = [
-        (record(r#"{"label":"old","meta":{"leasehold.shared":"1"}}"#), "old", HoldMode::Shared),
+        (record(r#"{"label":"old","meta":{"leasehold.shared":"u"}}"#), "old", HoldMode::Shared),
         (record(""), "", HoldMode::Exclusive),
     ];
     for (nth, (text, label, mode)) in planted.iter().cycle().take(WaiterView::LISTED_MAX + 5).enumerate() {
