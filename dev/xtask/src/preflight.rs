@@ -86,7 +86,7 @@ pub(crate) fn machine() -> String {
 
 /// The least that the builds of a tier take. Incremental builds take about twice as much.
 fn build_gb(tier: Tier) -> u64 {
-    if tier == Tier::Default { 5 } else { 10 }
+    if tier == Tier::Default { 7 } else { 12 }
 }
 
 /// `used` is the space that earlier runs already take in `folder`.

@@ -54,7 +54,8 @@ async fn a_pause_a_lost_release_and_a_rival() {
     let unknown = held.release_grant().await.expect_err("the reply was lost");
     assert_eq!(unknown.effect(), Effect::Unknown);
     store.on(Call::Acquire, 1, Trouble::RequestLost);
-    assert!(store.client().try_acquire(&name("n"), &Settings::new()).await.is_err());
+    let once = Settings::new().outage_limit(Duration::ZERO);
+    assert!(store.client().try_acquire(&name("n"), &once).await.is_err());
     store.pass(S * 60).await;
     assert!(matches!(
         store.client().try_acquire(&name("n"), &Settings::new()).await,
