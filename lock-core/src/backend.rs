@@ -2,7 +2,7 @@
 //!
 //! * **The contract.** Implement [`LeaseBackend`], and declare the store's guarantees in a [`Profile`]. [`Facets`] lists
 //!   the optional traits: [`LeaseAdmin`], [`FencedStore`], [`Observe`], [`Convert`], [`Examine`], [`AuditLog`], [`Sweep`], [`ListWaiters`],
-//!   [`Movable`](crate::migrate::Movable) and [`Member`](crate::quorum::Member).
+//!   [`Forgetful`], [`Movable`](crate::migrate::Movable) and [`Member`](crate::quorum::Member).
 //! * **Building blocks.** [`BackendContext`] has the clock, timeouts and the I/O runtime. [`Record`] implements the
 //!   rules for one name, and [`Blocking`] runs calls that block. [`PollWaiter`], [`Wakeups`] and [`WaitQueue`]
 //!   implement waiting.
@@ -21,6 +21,7 @@ pub use crate::contract::backend::{
 };
 pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
+pub use crate::contract::incarnation::{Forgetful, Incarnation, LatestIncarnation, Promotion, Replication};
 pub use crate::contract::last_grants::{LastGrant, LastGrants};
 pub use crate::contract::observe::{Observe, Watcher};
 #[doc(hidden)]

@@ -82,9 +82,7 @@ pub(crate) fn held(owner: &OwnerId, acquired_ms: u64, info: &HolderInfo) -> Stri
     // 13 digits last until the year 2286; a wilder clock is shown as nothing.
     let acquired_ms = if acquired_ms < 10_u64.pow(13) { acquired_ms } else { 0 };
     text.push_str(&format!("{acquired_ms:013}"));
-    if !info.is_empty() {
-        text.push_str(&info.to_json());
-    }
+    text.push_str(&info.to_json());
     text
 }
 

@@ -206,6 +206,8 @@ pub struct Facets<'a> {
     pub movable: Option<&'a dyn super::movable::Movable>,
     /// Operations that a quorum needs to restore a node that has lost its data.
     pub member: Option<&'a dyn super::member::Member>,
+    /// The server's identity, on a store that can lose grants in a restart or a failover.
+    pub forgetful: Option<&'a dyn super::incarnation::Forgetful>,
     /// A table for the audit trail.
     pub audit: Option<&'a dyn crate::AuditLog>,
     /// Reads and notifications for several names at once.

@@ -5,6 +5,7 @@ pub(crate) mod audit;
 pub(crate) mod backend;
 pub(crate) mod convert;
 pub(crate) mod examine;
+pub(crate) mod incarnation;
 pub(crate) mod last_grants;
 pub(crate) mod member;
 pub(crate) mod movable;

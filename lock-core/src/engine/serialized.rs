@@ -130,6 +130,7 @@ impl<'de> Deserialize<'de> for Settings {
             on_overrun: None,
             outage_limit: fields.outage_limit_ms.map(time),
             outlasts_denials: false,
+            reports_recovery: false,
             needs_ms: 0,
             holder: HolderInfo::new(fields.label, fields.meta).map_err(D::Error::custom)?,
         };

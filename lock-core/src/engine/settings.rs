@@ -41,6 +41,7 @@ pub struct Settings {
     pub(crate) on_overrun: Option<Overrun>,
     pub(crate) outage_limit: Option<Duration>,
     pub(crate) outlasts_denials: bool,
+    pub(crate) reports_recovery: bool,
     /// See [`Settings::needing`]. Each lease keeps its settings, and a `Duration` would add 16 bytes to them.
     pub(crate) needs_ms: u32,
     pub(crate) holder: HolderInfo,
@@ -132,7 +133,7 @@ impl Default for Settings {
 
 impl Settings {
     /// Default TTL.
-    pub const TTL: Duration = Duration::from_secs(30);
+    pub const TTL: Duration = crate::deadline::DEFAULT_TTL;
     /// The largest `min_hold`, `max_hold` and `lock_delay`: ten years.
     pub const HOLD_MAX: Duration = Duration::from_secs(3650 * 24 * 3600);
 
@@ -153,6 +154,7 @@ impl Settings {
             on_overrun: None,
             outage_limit: None,
             outlasts_denials: false,
+            reports_recovery: false,
             needs_ms: 0,
             holder: HolderInfo::default(),
             is_joint: false,
@@ -290,6 +292,15 @@ impl Settings {
     #[must_use]
     pub fn outlasting_denials(mut self) -> Self {
         self.outlasts_denials = true;
+        self
+    }
+
+    /// Makes a wait fail at once in a [recovery delay](crate::BackendError::recovers_in), for a caller that explains the delay and
+    /// then waits itself.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn reporting_recovery(mut self) -> Self {
+        self.reports_recovery = true;
         self
     }
 

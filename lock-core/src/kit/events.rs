@@ -9,6 +9,7 @@
 //! | `leasehold::client` | INFO | `granted` | `valid_ms`; `shared`, only for a read lock |
 //! | `leasehold::client` | DEBUG | `held by another` | `holder_token`, `remaining_ms` |
 //! | `leasehold::client` | WARN | `store does not answer` | `error`, `retry_in_ms` |
+//! | `leasehold::client` | WARN | `recovery delay` | `error`, `remaining_ms`: the server may have forgotten leases, so acquires wait; no `lease`, `token` or `owner` |
 //! | `leasehold::client` | WARN | `token regression` | `seen` |
 //! | `leasehold::client` | INFO | `released` | `outcome` |
 //! | `leasehold::client` | WARN | `release goes on` | `error`: retried in the background |
@@ -56,6 +57,11 @@ pub fn reconnected(backend: &'static str, what: &str) {
 
 pub(crate) fn clean_up_failed(backend: &'static str, error: &crate::BackendError) {
     tracing::debug!(target: CLIENT, backend, %error, "clean-up step failed");
+}
+
+pub(crate) fn recovering(backend: &'static str, error: &crate::BackendError) {
+    let remaining_ms = ms(error.recovers_in().unwrap_or_default());
+    warn!(target: CLIENT, backend, %error, remaining_ms, "recovery delay");
 }
 
 pub(crate) fn forgot(backend: &'static str, node: usize, out: Duration) {

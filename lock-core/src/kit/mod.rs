@@ -14,6 +14,7 @@ pub(crate) mod names;
 pub(crate) mod reader_list;
 pub(crate) mod readers;
 pub(crate) mod record;
+pub(crate) mod recovery;
 pub(crate) mod request_timeout;
 pub(crate) mod retry;
 pub(crate) mod semaphore;

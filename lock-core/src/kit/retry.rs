@@ -27,6 +27,8 @@ pub enum Setback {
     Full,
     /// An outage in which the client has more calls than the store can serve.
     Overload,
+    /// The store works, but grants nothing for this long: see [`BackendError::recovers_in`].
+    Recovery(Duration),
     /// A permission is missing, for good or while permissions are being replaced.
     Denied,
     /// A first connection has reached a replica: the address is wrong, or its primary has just been demoted.
@@ -52,6 +54,9 @@ impl Setback {
     }
 
     fn classify(error: &BackendError, is_outage: bool) -> Self {
+        if let Some(left) = error.recovers_in() {
+            return Setback::Recovery(left);
+        }
         match error.kind() {
             _ if error.is_contention() => Setback::Contention,
             _ if error.is_connection_limit() => Setback::Full,
@@ -214,7 +219,7 @@ impl Retry {
         self.outage_began = self.outage_began.filter(|_| setback.is_outage());
         let outage = now.since(self.outage_began.unwrap_or(now));
         let may_pass = match setback {
-            Setback::Contention => true,
+            Setback::Contention | Setback::Recovery(_) => true,
             Setback::Outage | Setback::Full | Setback::Overload => outage < self.outage_limit,
             Setback::Denied | Setback::Replica => {
                 let first = self.doubted_since(now).unwrap_or(now);
@@ -227,6 +232,10 @@ impl Retry {
             return None;
         }
         let Pauses { failover, longest, has_jitter, connects, .. } = self.pauses;
+        if let Setback::Recovery(left) = setback {
+            // Asking costs no request, and keeps the error current for the tasks that wait behind this one.
+            return Some(now + left.min(failover));
+        }
         let spares_server = connects && setback == Setback::Full;
         self.backoff.longest =
             if spares_server { longest } else { (outage / OUTAGE_BACKOFF_DIVISOR).clamp(failover, longest) };

@@ -17,6 +17,9 @@ use std::time::Duration;
 
 use crate::BootTime;
 
+/// See [`Settings::TTL`](crate::Settings::TTL).
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(30);
+
 /// The allowance for clocks that run at different rates is the TTL divided by this number.
 pub const DRIFT_DIVISOR: u32 = 100;
 /// A fixed allowance for the precision of clock readings.

@@ -8,6 +8,7 @@ use std::error::Error as StdError;
 use std::fmt;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::{BootTime, LeaseName};
 
@@ -78,6 +79,7 @@ struct Inner {
     is_connection_limit: bool,
     is_refused_connection: bool,
     is_replica: bool,
+    recovers_in: Option<Duration>,
     failing_since: BootTime,
     source: Option<Arc<dyn StdError + Send + Sync>>,
 }
@@ -130,6 +132,7 @@ impl BackendError {
             is_connection_limit: false,
             is_refused_connection: false,
             is_replica: false,
+            recovers_in: None,
             failing_since: BootTime::ZERO,
             source: None,
         }))
@@ -253,6 +256,17 @@ impl BackendError {
     /// Whether a first connection has [reached a replica](BackendError::with_replica).
     pub fn is_replica(&self) -> bool {
         self.0.is_replica
+    }
+
+    pub(crate) fn with_recovery(mut self, left: Duration) -> Self {
+        self.0.recovers_in = Some(left);
+        self
+    }
+
+    /// What was left of the recovery delay, if that is why nothing was granted: the server has restarted or failed over, and may
+    /// have forgotten leases that are still held. The kind is then [`ErrorKind::Unavailable`].
+    pub fn recovers_in(&self) -> Option<Duration> {
+        self.0.recovers_in
     }
 
     /// Whether a client that has connected before should wait and retry. Its configuration has worked, so a refused

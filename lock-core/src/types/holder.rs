@@ -12,15 +12,18 @@ use serde::{Deserialize, Serialize};
 /// trusts it.
 ///
 /// Clones share the text. Any client that can read the store can read it, so do not include secrets.
-#[derive(Clone, PartialEq, Eq, Default)]
+#[derive(Clone, Default)]
 pub struct HolderInfo(Option<Arc<Fields>>);
 
-#[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 struct Fields {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     label: String,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     meta: BTreeMap<String, String>,
+    /// For the recovery delay. It is no part of what the holder says, so comparisons ignore it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    ttl_ms: Option<u64>,
 }
 
 /// Invalid holder information. Nothing was sent to the store.
@@ -79,6 +82,7 @@ impl HolderInfo {
         let fields = Fields {
             label: label.into(),
             meta: meta.into_iter().map(|(k, v)| (k.into(), v.into())).collect(),
+            ttl_ms: None,
         };
         let texts = fields.meta.iter().flat_map(|(k, v)| [k, v]).chain([&fields.label]);
         for text in texts {
@@ -89,7 +93,7 @@ impl HolderInfo {
         if fields.meta.contains_key("") {
             return Err(HolderInfoError::EmptyKey);
         }
-        if fields == Fields::default() {
+        if fields.label.is_empty() && fields.meta.is_empty() {
             return Ok(HolderInfo(None));
         }
         let info = HolderInfo(Some(Arc::new(fields)));
@@ -147,17 +151,31 @@ impl HolderInfo {
         Some(note)
     }
 
-    /// Whether there is no label and no metadata.
-    pub fn is_empty(&self) -> bool {
-        self.0.is_none()
+    /// The same, for a grant with this TTL.
+    pub(crate) fn with_ttl(&self, ttl: Duration) -> Self {
+        let fields = self.0.as_deref().cloned().unwrap_or_default();
+        HolderInfo(Some(Arc::new(Fields { ttl_ms: u64::try_from(ttl.as_millis()).ok(), ..fields })))
     }
 
-    /// The stored form: JSON, or an empty string if there is no label and no metadata.
+    /// The TTL that the grant began with, if its store has a recovery delay.
+    pub(crate) fn ttl(&self) -> Option<Duration> {
+        self.0.as_ref()?.ttl_ms.map(Duration::from_millis)
+    }
+
+    /// Whether there is no label and no metadata.
+    pub fn is_empty(&self) -> bool {
+        self.label().is_empty() && self.meta().next().is_none()
+    }
+
+    /// The stored form: JSON, or an empty string if there is nothing to store.
     pub fn to_json(&self) -> String {
-        match &self.0 {
-            None => String::new(),
-            Some(fields) => serde_json::to_string(&**fields).unwrap_or_default(),
+        let Some(fields) = self.0.as_deref() else { return String::new() };
+        let json = serde_json::to_string(fields).unwrap_or_default();
+        if json.len() <= Self::BYTES_MAX {
+            return json;
         }
+        // The holder's own words come first.
+        serde_json::to_string(&Fields { ttl_ms: None, ..fields.clone() }).unwrap_or_default()
     }
 
     /// Parses the stored form. Unrecognised text, from another tool or a newer version, gives an empty value
@@ -166,12 +184,22 @@ impl HolderInfo {
         if text.is_empty() || text.len() > Self::BYTES_MAX {
             return HolderInfo::default();
         }
-        match serde_json::from_str::<Fields>(text) {
-            Ok(fields) => HolderInfo::new(fields.label, fields.meta).unwrap_or_default(),
-            Err(_) => HolderInfo::default(),
+        let Fields { label, meta, ttl_ms } = serde_json::from_str(text).unwrap_or_default();
+        let info = HolderInfo::new(label, meta).unwrap_or_default();
+        match ttl_ms {
+            Some(ms) => info.with_ttl(Duration::from_millis(ms)),
+            None => info,
         }
     }
 }
+
+impl PartialEq for HolderInfo {
+    fn eq(&self, other: &Self) -> bool {
+        self.label() == other.label() && self.meta().eq(other.meta())
+    }
+}
+
+impl Eq for HolderInfo {}
 
 impl fmt::Debug for HolderInfo {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -125,7 +125,14 @@ impl<'a> Pursuit<'a> {
         let _in_flight = client.0.pending.attempt();
         let mut floor = None;
         loop {
-            let (sent_at, answered_at, answer) = self.ask(floor).await?;
+            let (sent_at, answered_at, answer) = match self.ask(floor).await {
+                // A grant that nobody may use would refuse others.
+                Err(AcquireError::Backend(error)) if self.unclear && error.recovers_in().is_some() => {
+                    self.take_back().await;
+                    return Err(error.for_unsent_call().into());
+                }
+                answer => answer?,
+            };
             let grant = match answer {
                 Attempt::Held(seen) => {
                     events::held(client.profile().name, self.name, &seen);
@@ -232,7 +239,9 @@ impl<'a> Pursuit<'a> {
                 Ok((sent_at, answered_at, answer))
             }
             Some(Err(e)) => {
-                if e.effect() == Effect::Unknown {
+                if e.recovers_in().is_some() {
+                    attempting.pursuit.unclear |= e.effect() == Effect::Unknown;
+                } else if e.effect() == Effect::Unknown {
                     attempting.pursuit.unclear = true;
                     attempting.pursuit.failed_at = Some(answered_at);
                     attempting.pursuit.late_until = Some(client.now() + client.0.operation_timeout);

@@ -69,6 +69,7 @@ impl<'a> Waiting<'a> {
         let mut state = WaitState::new(now, wait, settings.outage_limit);
         state.patience = client.0.operation_timeout;
         state.repeat_limit = client.0.operation_timeout.min(settings.ttl);
+        state.reports_recovery = settings.reports_recovery;
         if settings.outlasts_denials {
             state.denial_limit = Retry::DOUBT_MAX;
         }
@@ -302,9 +303,13 @@ impl<'a> Waiting<'a> {
                 ticket = None;
             }
             match (&mut self.admission, event) {
-                (Some(admission), Event::Granted | Event::Late | Event::Refused { .. }) => {
-                    admission.answered(now)
-                }
+                (
+                    Some(admission),
+                    Event::Granted
+                    | Event::Late
+                    | Event::Refused { .. }
+                    | Event::Failed { setback: Setback::Recovery(_), .. },
+                ) => admission.answered(now),
                 (Some(admission), Event::Failed { setback, .. }) if setback != Setback::Denied => {
                     admission.report(error.as_ref().and_then(AcquireError::backend), now);
                 }
@@ -434,7 +439,13 @@ impl<'a> Waiting<'a> {
                             error = Some(late);
                             Event::Late
                         }
-                        Err(failure) => failed(error.insert(failure).backend()),
+                        Err(failure) => {
+                            if failure.backend().is_some_and(|it| it.recovers_in().is_some()) {
+                                // Its entry would refuse callers whose delay is shorter.
+                                queued.step_out().await;
+                            }
+                            failed(error.insert(failure).backend())
+                        }
                     }
                 }
                 Action::BlockReaders => {
@@ -562,7 +573,7 @@ fn failed(error: Option<&BackendError>) -> Event {
 }
 
 async fn back_off(client: &LeaseClient, name: &LeaseName, cause: Option<&BackendError>, until: BootTime) {
-    if let Some(cause) = cause {
+    if let Some(cause) = cause.filter(|cause| cause.recovers_in().is_none()) {
         events::no_answer(client.profile().name, name, cause, until.since(client.now()));
     }
     client.0.watchdog.sleep_until(until).await;

@@ -23,7 +23,8 @@
 //! 5. **Failures** are retried by [the common rule](Retry), until the deadline or the outage limit. Denials count as an outage
 //!    once the caller has had to wait. A grant that arrives over or nearly over is retried too, a few times. The deadline limits
 //!    the wait for other holders: a try, and a wait whose owner may have been granted the name, repeat a failed request within the
-//!    operation timeout. Otherwise rivals would skip their work for a grant that nobody uses.
+//!    operation timeout. Otherwise rivals would skip their work for a grant that nobody uses. A recovery delay is waited out until
+//!    the deadline, outside the store's queue.
 //! 6. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
 //! 7. **Other clients' steps** and lost races are no reason for a refusal, so they are waited out also after the deadline.
 //!
@@ -182,6 +183,8 @@ pub(super) struct WaitState {
     retry: Retry,
     /// For how long denials are retried.
     pub(super) denial_limit: Duration,
+    /// Whether a recovery delay ends the wait.
+    pub(super) reports_recovery: bool,
     /// For how long after the deadline other clients' steps are waited out.
     pub(super) patience: Duration,
     /// The time within which a request that fails after the deadline is repeated: that of one attempt.
@@ -236,6 +239,7 @@ impl WaitState {
             until,
             denial_limit: retry.outage_limit.min(Retry::DOUBT_MAX),
             retry,
+            reports_recovery: false,
             patience: LeaseClient::OPERATION_TIMEOUT,
             repeat_limit: LeaseClient::OPERATION_TIMEOUT,
             round_trip: Duration::ZERO,
@@ -345,6 +349,7 @@ impl WaitState {
                 self.retry.doubt_limit = if self.has_waited { self.denial_limit } else { Duration::ZERO };
                 self.failed(Setback::Denied, since, now)
             }
+            (_, Event::Failed { setback: Setback::Recovery(_), .. }) if self.reports_recovery => Action::Fail,
             (_, Event::Late) => {
                 // The store responds, so late grants have a limit of their own.
                 (self.answered, self.last_late_grant) = (now, now);

@@ -23,6 +23,7 @@ use crate::engine::acquire::token_marks::TokenMarks;
 use crate::engine::acquire::waited::Waited;
 use crate::engine::clean_up::{CleanUp, Step};
 use crate::engine::watchdog::{IoTask, Lanes, ReleaseTask};
+use crate::kit::recovery::with_recovery_delay;
 use crate::kit::watch::{Watch, inspect_many};
 use crate::types::pending::PendingWrites;
 use crate::{
@@ -82,6 +83,7 @@ impl LeaseClient {
     ) -> Self {
         #[cfg(leasehold_mutants)]
         let (backend, timeout) = crate::mutant::misled(backend, timeout);
+        let backend = with_recovery_delay(backend, &watchdog.context());
         let lanes = Arc::new(Lanes::new(timeout).metered(backend.profile().name));
         let group = watchdog.shared().add_group(Arc::clone(&backend), Arc::clone(&lanes));
         let handover = backend.profile().has_unqueued_waiters.then(|| Handover::new(backend.profile().wait));

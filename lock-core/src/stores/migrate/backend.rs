@@ -74,8 +74,8 @@ impl MigratingBackend {
         context: BackendContext,
     ) -> Result<Self, BackendError> {
         let profile = under_presence(source.profile(), profile(source.profile(), target.profile()));
-        let source = SideStore::connected(Side::Source, source)?;
-        let target = SideStore::connected(Side::Target, target)?;
+        let source = SideStore::connected(Side::Source, source, &context)?;
+        let target = SideStore::connected(Side::Target, target, &context)?;
         Ok(Self::of(Desk::new(Stores { source, target, context }, None), profile, Vec::new()))
     }
 

@@ -14,6 +14,7 @@ use super::decide::{Side, Stage};
 use super::presence::unsupported;
 use super::record::{MigrationRecord, Part, Place};
 use super::{Movable, NameStream};
+use crate::kit::recovery::with_recovery_delay;
 use crate::types::sync::MutexExt;
 use crate::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, ErrorKind, Facets, Fenced, FencedStore,
@@ -76,9 +77,13 @@ struct Inner {
 impl SideStore {
     /// # Errors
     /// [`ErrorKind::Unsupported`] if the store cannot take part in a migration.
-    pub(super) fn connected(side: Side, store: Arc<dyn LeaseBackend>) -> Result<Self, BackendError> {
+    pub(super) fn connected(
+        side: Side,
+        store: Arc<dyn LeaseBackend>,
+        context: &BackendContext,
+    ) -> Result<Self, BackendError> {
         let this = Self::of(side, None);
-        let store = usable(store).map_err(|e| this.named(e))?;
+        let store = usable(store, context).map_err(|e| this.named(e))?;
         this.0.store.get_or_init(|| store);
         Ok(this)
     }
@@ -191,7 +196,7 @@ impl SideStore {
         let (is_needed, spare) = (self.0.is_needed.load(Ordering::SeqCst), self.0.spare.locked().take());
         let store = match spare {
             Some(store) => store,
-            None => usable((link.connector)().await?)?,
+            None => usable((link.connector)().await?, &link.context)?,
         };
         if is_needed {
             self.0.store.get_or_init(|| store);
@@ -233,13 +238,16 @@ fn closed() -> BackendError {
     BackendError::refusal(ErrorKind::Closed, "migrate", "connect", "the client is closed")
 }
 
-/// The store without its guard, if it has every facet that a migration needs.
-fn usable(store: Arc<dyn LeaseBackend>) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+/// The store without its guard and with its recovery delay, if it has every facet that a migration needs.
+fn usable(
+    store: Arc<dyn LeaseBackend>,
+    context: &BackendContext,
+) -> Result<Arc<dyn LeaseBackend>, BackendError> {
     let store = store.facets().movable.and_then(Movable::unguarded).unwrap_or(store);
     admin(&*store)?;
     values(&*store)?;
     movable(&*store)?;
-    Ok(store)
+    Ok(with_recovery_delay(store, context))
 }
 
 fn admin(store: &dyn LeaseBackend) -> Result<&dyn LeaseAdmin, BackendError> {

@@ -120,7 +120,9 @@ impl Migration {
         target: Option<Arc<dyn LeaseBackend>>,
         context: BackendContext,
     ) -> Result<Self, BackendError> {
-        let store = |side, store: Option<_>| store.map(|store| SideStore::connected(side, store)).transpose();
+        let store = |side, store: Option<_>| {
+            store.map(|store| SideStore::connected(side, store, &context)).transpose()
+        };
         let (source, target) = (store(Side::Source, source)?, store(Side::Target, target)?);
         Ok(Migration { source, target, context, accepted: Vec::new(), id: None })
     }
