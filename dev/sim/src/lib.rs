@@ -33,7 +33,11 @@ mod standby;
 // The scenarios `waiting` and `failover`.
 mod waiting;
 
+// The scenario `recovery`, on a store that forgets.
+mod recovery;
+
 pub use counts::Counts;
 pub use records::StoreDefect;
+pub use recovery::simulate_recovery;
 pub use search::{Outcome, Scenario, search};
 pub use waiting::{Load, Modes, Wrap, simulate_behind, simulate_on_records};

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use leasehold_sim::{Counts, Scenario, search};
 
 const USAGE: &str = "usage: cargo xtask sim [OPTION...]
-  --scenario NAME,...         only leases, waiting, records, waiting-records, standby, failover or crowd (default: all)
+  --scenario NAME,...         only leases, waiting, records, waiting-records, standby, failover, crowd or recovery (default: all)
   --seeds N                   search N seeds (default: 2000, 300 of records, 600 of waiting-records, 200 of standby, 30 of crowd)
   --from SEED                 start the search at this seed (default: 0)
   --seconds N                 start no further seed after N seconds
@@ -90,7 +90,7 @@ fn run_one(scenario: Scenario, seed: u64) -> bool {
 fn run_search(scenario: Scenario, options: &Options) -> bool {
     let Options { from, seeds, time_limit, jobs, keeps_going, .. } = *options;
     let seeds = seeds.unwrap_or(match scenario {
-        Scenario::Leases | Scenario::Waiting | Scenario::Failover => 2_000,
+        Scenario::Leases | Scenario::Waiting | Scenario::Failover | Scenario::Recovery => 2_000,
         // Waiters poll, so a run takes several times as long.
         Scenario::Records => 300,
         // Only one run in a hundred compares the order of two permits.

@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::counts::Counts;
 use crate::plan::Kind;
-use crate::{crowd, judge, records, run, standby, waiting};
+use crate::{crowd, judge, records, recovery, run, standby, waiting};
 
 /// What the simulated processes do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +24,13 @@ pub enum Scenario {
     Failover,
     /// Dozens of distant readers hold one name on the store of `Records`.
     Crowd,
+    /// The server restarts or fails over without its last writes.
+    Recovery,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Scenario; 7] = [
+    pub const ALL: [Scenario; 8] = [
         Scenario::Leases,
         Scenario::Waiting,
         Scenario::Records,
@@ -36,6 +38,7 @@ impl Scenario {
         Scenario::Standby,
         Scenario::Failover,
         Scenario::Crowd,
+        Scenario::Recovery,
     ];
 
     /// Its name on the command line.
@@ -48,6 +51,7 @@ impl Scenario {
             Scenario::Standby => "standby",
             Scenario::Failover => "failover",
             Scenario::Crowd => "crowd",
+            Scenario::Recovery => "recovery",
         }
     }
 
@@ -64,6 +68,7 @@ impl Scenario {
             Scenario::Standby => standby::simulate(seed),
             Scenario::Failover => waiting::failover::simulate(seed),
             Scenario::Crowd => crowd::simulate(seed),
+            Scenario::Recovery => recovery::simulate_recovery(seed, true),
         }
     }
 
@@ -77,6 +82,7 @@ impl Scenario {
             Scenario::Standby => &[standby::REQUIRED],
             Scenario::Failover => &[waiting::failover::REQUIRED],
             Scenario::Crowd => &[crowd::REQUIRED],
+            Scenario::Recovery => &[recovery::REQUIRED],
         };
         required.concat().into_iter().filter(|event| counts.of(event) == 0).collect()
     }

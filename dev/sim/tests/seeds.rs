@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use leasehold_sim::{Counts, Load, Modes, Scenario, search, simulate_behind};
+use leasehold_sim::{Counts, Load, Modes, Scenario, search, simulate_behind, simulate_recovery};
 
 fn repeats(scenario: Scenario, seeds: Range<u64>) {
     let mut previous = None;
@@ -266,4 +266,17 @@ fn a_job_that_ends_during_a_failover_is_recorded_once_and_its_name_is_soon_in_us
     repeats(Scenario::Failover, 0..3);
     let counts = passes(Scenario::Failover, 0..100);
     assert_eq!(Scenario::Failover.missing(&counts), [""; 0]);
+}
+
+#[test]
+fn a_server_that_forgets_gives_no_name_a_second_holder() {
+    repeats(Scenario::Recovery, 0..5);
+    let counts = passes(Scenario::Recovery, 0..150);
+    assert_eq!(Scenario::Recovery.missing(&counts), [""; 0]);
+}
+
+#[test]
+fn holders_overlap_without_the_recovery_delay() {
+    let mut violations = (0..30).filter_map(|seed| simulate_recovery(seed, false).violation);
+    assert!(violations.any(|violation| violation.starts_with("exclusion")));
 }

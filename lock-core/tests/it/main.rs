@@ -26,6 +26,7 @@ mod paused_clock;
 mod period_keys;
 mod periods;
 mod recorder;
+mod recovery;
 mod semaphores;
 mod steps;
 mod supervision;
