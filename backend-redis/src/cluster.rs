@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use self::node::Endpoint;
 use crate::config::Node;
 use crate::conn::guides::{Told, gather, newest};
+use crate::conn::identity::Shard;
 use crate::conn::wire::Wire;
 use crate::core::{Store, code};
 use crate::error::{Does, closed, refused, strange};
@@ -74,8 +75,8 @@ struct Places {
     nodes: Vec<Node>,
     /// For each slot its primary among the nodes, or [`NOBODY`]; empty before the first answer.
     owners: Vec<u16>,
-    /// The most replicas that a primary has.
-    replicas: u32,
+    /// For each node, how many replicas it has.
+    replicas: Vec<u32>,
 }
 
 impl Cluster {
@@ -101,7 +102,7 @@ impl Cluster {
         // One of them stands for all: settings and access lists are each node's own, and are to be alike.
         cluster.look(OP).await?;
         let one = cluster.begin_with_any(OP).await?;
-        let has_all = config.wait_replicas >= cluster.places().replicas;
+        let has_all = cluster.places().replicas.iter().all(|replicas| config.wait_replicas >= *replicas);
         common.set_replicated(one.is_replicated() && has_all);
         Ok(Some((common, cluster)))
     }
@@ -219,6 +220,9 @@ impl Cluster {
             return Ok(Arc::clone(store));
         }
         let store = Store::new(self.config.for_node(node, is_importing), self.context.clone())?;
+        if !is_importing {
+            store.conn.identity.set_shard(self.places().shard_of(node), self.context.now());
+        }
         stores.insert(key, Arc::clone(&store));
         Ok(store)
     }
@@ -279,12 +283,24 @@ impl Cluster {
             Err(error) => (Places::clone(known), Err(error)),
         };
         let places = Arc::new(places);
-        *self.places.lock() = Arc::clone(&places);
+        self.publish(&places);
         if outcome.is_ok() {
             self.doubted.lock().clear();
             self.forget_others(&places);
         }
         outcome
+    }
+
+    /// Under the lock of the stores, so that no call finds one that does not know its slots yet.
+    fn publish(&self, places: &Arc<Places>) {
+        let stores = self.stores.lock();
+        *self.places.lock() = Arc::clone(places);
+        for ((node, is_importing), store) in stores.iter().flatten() {
+            store
+                .conn
+                .identity
+                .set_shard(places.shard_of(node).filter(|_| !is_importing), self.context.now());
+        }
     }
 
     async fn ask_all(&self, op: &'static str) -> Result<Places, BackendError> {
@@ -421,12 +437,19 @@ impl Places {
         self.owners.get(usize::from(slot)).copied().unwrap_or(NOBODY)
     }
 
+    /// None for a node without slots.
+    fn shard_of(&self, node: &Node) -> Option<Shard> {
+        let at = self.nodes.iter().position(|known| known == node)?;
+        let slot = (0..SLOTS).rfind(|slot| usize::from(self.owner(*slot)) == at)?;
+        Some(Shard { slot, replicas: *self.replicas.get(at)? })
+    }
+
     /// Reads the answer to `CLUSTER NODES` of the node at `asked`, which may not know its own address.
     ///
     /// `<id> <ip:port@bus[,hostname]> <flags> <primary's id> <ping> <pong> <epoch> <link> <slot> <slot-slot> …`
     fn read(text: &str, asked: &str, endpoint: Endpoint) -> Option<Told<Self>> {
         let mut places = Places { owners: vec![NOBODY; usize::from(SLOTS)], ..Places::default() };
-        let (mut epoch, mut replicas) = (0_u64, HashMap::<&str, u32>::new());
+        let (mut epoch, mut ids, mut replicas) = (0_u64, Vec::new(), HashMap::<&str, u32>::new());
         for line in text.lines() {
             let fields: Vec<&str> = line.split(' ').collect();
             let [id, address, flags, primary, _, _, number, _, slots @ ..] = fields.as_slice() else {
@@ -442,6 +465,7 @@ impl Places {
             }
             let at = u16::try_from(places.nodes.len()).ok()?;
             places.nodes.push(Node::read(id, address, asked, endpoint)?);
+            ids.push(*id);
             if is("master") {
                 epoch = epoch.max(number.parse().ok()?);
                 for slots in slots.iter().filter(|slots| !slots.starts_with('[')) {
@@ -449,7 +473,7 @@ impl Places {
                 }
             }
         }
-        places.replicas = replicas.into_values().max().unwrap_or(0);
+        places.replicas = ids.iter().map(|id| replicas.get(id).copied().unwrap_or(0)).collect();
         Some(Told { epoch, what: places })
     }
 }
@@ -478,7 +502,9 @@ e7d1eec :30001@31001 myself,master - 0 0 7 connected 0-5460
         );
         let owners = [0, 5460, 5461, 10922, 10923, 16383].map(|slot: usize| places.owners[slot]);
         assert_eq!(owners, [3, 3, 1, 1, 2, 2]);
-        assert_eq!((epoch, places.replicas), (7, 2), "a replica that is away may be back");
+        let shard = places.shard_of(&places.nodes[3]);
+        assert_eq!(shard, Some(Shard { slot: 5460, replicas: 2 }), "a replica that is away may be back");
+        assert_eq!((epoch, places.shard_of(&places.nodes[0])), (7, None));
 
         let named = Places::read(NODES, "asked", Endpoint::Hostname).expect("an answer of a node").what;
         let hosts: Vec<&str> = named.nodes.iter().map(|node| node.host.as_str()).collect();

@@ -45,6 +45,9 @@ pub struct RedisConfig {
     /// How many replicas must acknowledge a grant or renewal before it is returned (`WAIT`). If this covers
     /// all replicas, a failover loses nothing that was returned. Default: 0.
     pub wait_replicas: u32,
+    /// Whether nothing is granted for one TTL after a restart or a failover that may have lost grants. **Without it, such an
+    /// event can give a name a second holder**, and only fencing rejects the first. Default: yes.
+    pub recovery_delay: bool,
     /// For connections with TLS.
     pub tls: TlsConfig,
     /// The cluster node that the address belongs to.
@@ -142,6 +145,7 @@ impl RedisConfig {
         "protocol",
         "allow_eviction",
         "wait_replicas",
+        "recovery_delay",
         "db",
         "password_file",
         "sentinel_user",
@@ -170,6 +174,7 @@ impl RedisConfig {
             protocol: Protocol::default(),
             allow_eviction: false,
             wait_replicas: 0,
+            recovery_delay: true,
             tls: TlsConfig::default(),
             node: None,
             is_importing: false,
@@ -293,6 +298,7 @@ impl fmt::Debug for RedisConfig {
             .field("protocol", &self.protocol)
             .field("allow_eviction", &self.allow_eviction)
             .field("wait_replicas", &self.wait_replicas)
+            .field("recovery_delay", &self.recovery_delay)
             .field("tls", &self.tls)
             .finish()
     }
@@ -325,13 +331,14 @@ mod tests {
                 ("db", "3"),
                 ("allow_eviction", "1"),
                 ("wait_replicas", "2"),
+                ("recovery_delay", "0"),
             ],
         )
         .expect("legal");
         assert_eq!(config.namespace.as_str(), "a/b");
         assert_eq!(config.op_timeout, Duration::from_millis(250));
         assert_eq!((config.protocol, config.db, config.allow_eviction), (Protocol::Resp3, 3, true));
-        assert_eq!(config.wait_replicas, 2);
+        assert_eq!((config.wait_replicas, config.recovery_delay), (2, false));
         assert_eq!(parse(tcp(), &[]).expect("legal").op_timeout, RedisConfig::OP_TIMEOUT);
     }
 

@@ -40,7 +40,7 @@ use crate::conn::connector::{Connector, Purpose};
 use crate::conn::link::Link;
 use crate::conn::reports::Reports;
 use crate::conn::sentinel::Follower;
-use crate::conn::server::{Look, setting};
+use crate::conn::server::Look;
 use crate::conn::wire::{Unanswered, Wire};
 use crate::error::{Does, ERRORS, code_and_detail, few_replicas, native, strange};
 use crate::keys::Keys;
@@ -186,7 +186,7 @@ impl Store {
         let patience = self.config.connect_timeout * 3 / 4;
         let replicated = self.replicated(call, Does::Read, &wire, patience).await;
         replicated.without_secret(self.config.password.as_ref())?;
-        self.is_replicated.store(self.forgets_nothing(&wire, call).await, Ordering::Relaxed);
+        self.is_replicated.store(self.forgets_nothing(&wire), Ordering::Relaxed);
         let wire = Arc::new(wire);
         self.link().0.put(Some(Arc::clone(&wire)));
         Ok(wire)
@@ -228,15 +228,8 @@ impl Store {
 
     /// 1. Any replica may take over, also one that lags: each has to have what is told.
     /// 2. A primary that is back before it was missed goes on with what its disk has, and the replicas follow it.
-    async fn forgets_nothing(&self, wire: &Wire, call: Call<'_>) -> bool {
-        let wanted = self.config.wait_replicas;
-        if wanted == 0 || wanted < wire.server.replicas.max(wire.watched.replicas) || !wire.server.appends {
-            return false;
-        }
-        // A user who may not know is promised nothing.
-        let fsync = redis::cmd("CONFIG").arg("GET").arg("appendfsync").take();
-        let answer = wire.call(&fsync, call).await.ok();
-        answer.as_ref().and_then(setting).as_deref() == Some("always")
+    fn forgets_nothing(&self, wire: &Wire) -> bool {
+        wire.is_synced && self.config.wait_replicas >= wire.server.replicas.max(wire.watched.replicas).max(1)
     }
 
     /// The link of this runtime, and on which runtime its connection is driven.
@@ -345,7 +338,7 @@ impl Store {
         }
         let answer = match answer {
             Ok(value) if does == Does::Write => {
-                self.secured(call, &wire, request, &value).await.map(|()| value)
+                self.secured(call, &wire, request.is_forgettable, &value).await.map(|()| value)
             }
             Err(e) if code(&e) == Some("ASK") => {
                 Err(Box::pin(self.checked_redirect(call, &wire, request, e)).await)
@@ -378,11 +371,11 @@ impl Store {
         &self,
         call: Call<'_>,
         wire: &Wire,
-        request: &Request,
+        is_forgettable: bool,
         answer: &Value,
     ) -> Result<(), BackendError> {
         let mut waited_for = 0;
-        if !request.is_forgettable {
+        if !is_forgettable {
             self.replicated(call, Does::Write, wire, REPLICATED_WITHIN).await?;
             waited_for = self.config.wait_replicas;
         }
@@ -447,6 +440,17 @@ impl Store {
         self.command_for(op, does, Purpose::Calls, command).await
     }
 
+    /// Sends one plain command that writes, and returns when a failover should keep it.
+    pub(crate) async fn write(self: &Arc<Self>, op: &'static str, command: &Cmd) -> Result<(), BackendError> {
+        let call = self.new_call(op);
+        let wire = self.wire(call, Purpose::Calls).await?;
+        let written = match self.ask(call, Does::Write, &wire, command, "").await {
+            Ok(answer) => self.secured(call, &wire, false, &answer).await,
+            Err(e) => Err(e),
+        };
+        written.without_secret(self.config.password.as_ref())
+    }
+
     /// As [`Store::command`], on the connection for `purpose`.
     pub(crate) async fn command_for(
         self: &Arc<Self>,
@@ -504,6 +508,10 @@ impl Store {
                 let error = native(op, does, source, e.into());
                 if is_demoted(&error) {
                     wire.close();
+                }
+                if is_demoted(&error) || code(&error) == Some("MOVED") {
+                    // Its other connections stay, and it may be promoted again.
+                    self.conn.identity.doubt(self.now());
                 }
                 Err(error)
             }

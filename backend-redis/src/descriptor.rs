@@ -38,6 +38,7 @@ const EXPLAINED: &[Parameter] = &[
     Parameter::public("protocol", "`resp2`, `resp3`", "automatic", "protocol version; by default, renewals and waiters share one RESP3 connection"),
     Parameter::public("allow_eviction", Parameter::FLAG, "`0`", "accepts a server that may evict leases when its memory is full"),
     Parameter::public("wait_replicas", "a number", "`0`", "how many replicas must confirm a grant or renewal before it is acknowledged"),
+    Parameter::public("recovery_delay", Parameter::FLAG, "`1`", "grants nothing for one TTL after a restart or a failover that may have lost grants"),
     Parameter::public("db", "a number", "`0`", "the database, where the path does not name it"),
     Parameter::secret("sentinel_user", "a name", "their default user", "the user of the Sentinels"),
     Parameter::secret("sentinel_password", "a password", "the server's login", "the password of the Sentinels"),

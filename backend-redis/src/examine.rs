@@ -34,6 +34,7 @@ pub const DIAGNOSES: &[&Diagnosis] = &[
     &MIGRATING,
     &NO_INFO,
     &CROWDED,
+    &NO_RECOVERY_DELAY,
 ];
 
 const EVICTS: Diagnosis = Diagnosis::new(
@@ -46,22 +47,22 @@ const EVICTS: Diagnosis = Diagnosis::new(
 const FORGETS: Diagnosis = Diagnosis::new(
     "LH202",
     Severity::Warning,
-    "The server keeps nothing on disk: after a restart it grants names that are still held, and their \
-     holders find out only at their next renewal. Until then, only a resource that checks fencing tokens \
-     rejects them.",
-    "CONFIG SET appendonly yes, and appendfsync always where no grant may be lost; make both permanent in redis.conf.",
+    "The server keeps nothing on disk. A restart loses all leases, finished periods, freezes and fence marks: \
+     periodic jobs run again, frozen names are granted, and fences accept stale tokens.",
+    "CONFIG SET appendonly yes and appendfsync always; make both permanent in redis.conf.",
 );
 const LAST_SECOND: Diagnosis = Diagnosis::new(
     "LH203",
-    Severity::Note,
-    "The server responds before it writes to disk: a crash may lose the most recent grants and releases.",
-    "Set appendonly yes and appendfsync always where that matters more than speed.",
+    Severity::Warning,
+    "The server responds before it writes to disk. A crash can lose the latest leases, finished periods, freezes \
+     and fence marks: periodic jobs run again, frozen names are granted, and fences accept stale tokens.",
+    "Set appendonly yes, appendfsync always and no-appendfsync-on-rewrite no.",
 );
 const HAS_REPLICAS: Diagnosis = Diagnosis::new(
     "LH204",
-    Severity::Note,
-    "The server replicates asynchronously: a failover, also a planned one, loses the grants that the promoted replica lacks, and those names get a second holder.",
-    "Set wait_replicas in the URL to the number of replicas; or let the resource compare tokens, or keep leases on etcd or ZooKeeper.",
+    Severity::Warning,
+    "The server replicates asynchronously. A failover loses the leases, finished periods, freezes and fence marks that the promoted replica lacks: periodic jobs run again, frozen names are granted, and fences accept stale tokens.",
+    "Set wait_replicas in the URL to the number of replicas, or keep leases on etcd or ZooKeeper.",
 );
 const MEMORY_IS_FULL: Diagnosis = Diagnosis::new(
     "LH205",
@@ -91,15 +92,21 @@ const MIGRATING: Diagnosis = Diagnosis::new(
 );
 const NO_INFO: Diagnosis = Diagnosis::new(
     "LH209",
-    Severity::Note,
-    "The server does not answer INFO, so its persistence, replicas, memory and connections were not checked.",
-    "Enable INFO, or check these settings by hand.",
+    Severity::Warning,
+    "The server does not answer INFO, so it has no recovery delay: a restart or a failover can give a name a second holder. Its persistence, replicas, memory and connections were not checked.",
+    "Enable INFO. Otherwise let every resource check fencing tokens, and check these settings by hand.",
 );
 const CROWDED: Diagnosis = Diagnosis::new(
     "LH210",
     Severity::Warning,
     "The server is near its limit of connections. Waiting clients poll instead of subscribing, and at the limit no new client can connect.",
     "Raise maxclients, or close other clients.",
+);
+const NO_RECOVERY_DELAY: Diagnosis = Diagnosis::new(
+    "LH211",
+    Severity::Warning,
+    "The recovery delay is off. After a restart or a failover, the server grants the names that it has forgotten while their holders still work. Only a resource that checks fencing tokens rejects those holders.",
+    "Take recovery_delay out of the URL, unless every write is fenced.",
 );
 
 #[async_trait]
@@ -136,12 +143,18 @@ impl RedisBackend {
         let save = self.told(&wire, redis::cmd("CONFIG").arg("GET").arg("save").take()).await?;
         let fsync = self.told(&wire, redis::cmd("CONFIG").arg("GET").arg("appendfsync").take()).await?;
         let (save, fsync) = (save.as_ref().and_then(setting), fsync.as_ref().and_then(setting));
-        let mut found = Vec::new();
+        let (mut found, syncs_always) = (Vec::new(), fsync.as_deref() == Some("always"));
         if wire.server.hides_info {
             found.push(NO_INFO.found("INFO is renamed or disabled"));
             found.extend(evicts(&wire.server.policy));
         } else {
             found = judge(&info, save, fsync, store.config.wait_replicas, wire.watched.replicas);
+        }
+        if !wire.is_synced && wire.server.appends && syncs_always {
+            found.push(LAST_SECOND.found("no-appendfsync-on-rewrite is yes"));
+        }
+        if !store.config.recovery_delay {
+            found.push(NO_RECOVERY_DELAY.found("recovery_delay is 0"));
         }
         if wire.server.is_crowded() {
             found

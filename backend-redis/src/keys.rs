@@ -118,6 +118,16 @@ impl Keys {
         format!("{}m", self.prefix)
     }
 
+    /// Where clients keep their note about the server that has `slot`.
+    pub(crate) fn server_note(&self, slot: u16) -> String {
+        format!("{}:server", self.namespace_in(slot))
+    }
+
+    /// Where the server that has `slot` names an epoch that could not be made durable.
+    pub(crate) fn volatile_epoch(&self, slot: u16) -> String {
+        format!("{}:volatile", self.namespace_in(slot))
+    }
+
     /// A key of this slot and a channel that no name has, since no encoded name has a question mark.
     pub(crate) fn probe(&self, slot: u16) -> (String, String) {
         let tag =

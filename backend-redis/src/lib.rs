@@ -19,6 +19,7 @@ mod golden;
 mod keys;
 mod lease;
 mod listing;
+mod recovery;
 mod rights;
 mod tickets;
 mod wait;

@@ -62,7 +62,7 @@ impl Store {
             let mut config = RedisConfig::clone(&self.config);
             config.protocol = Protocol::Resp2;
             let (way, _) = self.conn.way(OP).await?;
-            let other = self.conn.dial(OP, &way, &config, look, None).await?;
+            let (other, _) = self.conn.dial(OP, &way, &config, look, &[], None).await?;
             asked(&other, subscribing.into(), &mut missing, call).await?;
         } else {
             questions.extend(subscribing);

@@ -3,15 +3,13 @@
 //! One key names the server process that the quorum has admitted, by its `run_id`. A snapshot brings that key back with the
 //! `run_id` of an earlier process.
 
-use std::time::Duration;
-
 use leasehold_core::quorum::{Member, Restart};
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 use redis::Value;
 
 use super::Reach;
 use crate::backend::RedisBackend;
-use crate::conn::server::{info_field, setting};
+use crate::conn::server::{Server, fsync_question, syncs_each_write};
 use crate::core::Request;
 use crate::error::{Does, strange};
 use crate::keys::What;
@@ -23,28 +21,21 @@ const OP: &str = "restart";
 /// Follows the `run_id` of a process that syncs every write.
 const DURABLE: &str = " durable";
 
-/// A promoted replica lacks the last writes of its primary, whatever its uptime and persistence are.
-fn was_promoted(info: &str) -> bool {
-    info_field(info, "second_repl_offset").is_some_and(|offset| offset != "-1")
-}
-
 impl RedisBackend {
     fn admitted_key(&self) -> String {
         format!("{}:process", self.store.keys.namespace_in(0))
     }
 
-    async fn info(&self) -> Result<String, BackendError> {
-        redis::from_redis_value(self.read(OP, 0, &redis::cmd("INFO")).await?)
-            .map_err(|_| strange(OP, Does::Read))
+    async fn info(&self) -> Result<Server, BackendError> {
+        let info = redis::from_redis_value::<String>(self.read(OP, 0, &redis::cmd("INFO")).await?);
+        info.map(|info| Server::read(&info)).map_err(|_| strange(OP, Does::Read))
     }
 
-    /// False where the login may not read the configuration.
-    async fn is_durable(&self, info: &str) -> bool {
-        if info_field(info, "aof_enabled") != Some("1") || was_promoted(info) {
-            return false;
-        }
-        let fsync = self.read(OP, 0, redis::cmd("CONFIG").arg("GET").arg("appendfsync")).await;
-        fsync.ok().as_ref().and_then(setting).as_deref() == Some("always")
+    /// A promoted replica lacks the last writes of its primary, whatever its persistence is.
+    async fn is_durable(&self, server: &Server) -> bool {
+        server.appends
+            && !server.has_second_history
+            && self.read(OP, 0, &fsync_question()).await.is_ok_and(|answer| syncs_each_write(&answer))
     }
 
     async fn write_admitted(&self, run_id: &str, is_durable: bool) -> Result<(), BackendError> {
@@ -102,7 +93,7 @@ impl Member for RedisBackend {
         let admitted: Option<String> =
             redis::from_redis_value(admitted).map_err(|_| strange(OP, Does::Read))?;
         let info = self.info().await?;
-        let Some(run_id) = info_field(&info, "run_id") else { return Ok(None) };
+        let Some(run_id) = Some(info.run_id.as_str()).filter(|id| !id.is_empty()) else { return Ok(None) };
         if admitted.as_ref().is_some_and(|admitted| admitted.trim_end_matches(DURABLE) == run_id) {
             return Ok(None);
         }
@@ -113,16 +104,12 @@ impl Member for RedisBackend {
             }
             return Ok(None);
         }
-        let seconds = info_field(&info, "uptime_in_seconds").and_then(|seconds| seconds.parse::<u64>().ok());
-        // The server subtracts whole seconds, which can add almost one.
-        let uptime =
-            seconds.filter(|_| !was_promoted(&info)).map(|s| Duration::from_secs(s.saturating_sub(1)));
-        Ok(Some(Restart::new(run_id, uptime)))
+        Ok(Some(Restart::new(run_id, info.uptime.filter(|_| !info.has_second_history))))
     }
 
     async fn admit(&self, restart: &Restart) -> Result<(), BackendError> {
         let info = self.info().await?;
-        if info_field(&info, "run_id") != Some(&restart.process) {
+        if info.run_id != restart.process {
             return Ok(());
         }
         self.write_admitted(&restart.process, self.is_durable(&info).await).await

@@ -82,6 +82,7 @@ impl RedisConfig {
     /// | `protocol` | `resp2`, `resp3` | automatic |
     /// | `allow_eviction` | `0`, `1` | `0` |
     /// | `wait_replicas` | a number | `0` |
+    /// | `recovery_delay` | `0`, `1` | `1` |
     /// | `db` | a number, where the path does not hold it | `0` |
     /// | `password_file` | a file whose first line is the password | |
     /// | `sentinel_user`, `sentinel_password`, `sentinel_password_file` | the login of the Sentinels | the server's |
@@ -135,6 +136,7 @@ impl RedisConfig {
             }
             "allow_eviction" => self.allow_eviction = param.flag()?,
             "wait_replicas" => self.wait_replicas = param.number("a number from 0")?,
+            "recovery_delay" => self.recovery_delay = param.flag()?,
             "db" => {
                 let db = param.number("a number from 0")?;
                 if self.db != 0 && self.db != db {

@@ -8,10 +8,12 @@ use leasehold_backend_common::net::Transport;
 use leasehold_backend_common::reconnect::{of_attempt, open_on_runtime};
 use leasehold_backend_common::{Pace, ServerClock, WithoutSecret as _};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
+use redis::Cmd;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::RedisConfig;
+use crate::conn::identity::{Answers, Identity};
 use crate::conn::sentinel::Sentinels;
 use crate::conn::server::{Generation, Look, Watched};
 use crate::conn::wire::Wire;
@@ -43,6 +45,7 @@ pub(crate) struct Connector {
     pub(crate) clock: ServerClock,
     pub(crate) pace: Pace,
     pub(crate) generation: Generation,
+    pub(crate) identity: Identity,
     wakeups: Weak<Wakeups>,
     closed: AtomicBool,
 }
@@ -60,6 +63,7 @@ impl Connector {
             clock: ServerClock::default(),
             pace: Pace::new(context.clone(), config.op_timeout),
             generation: Generation::default(),
+            identity: Identity::new(Arc::clone(&config)),
             closed: AtomicBool::new(false),
             wakeups,
             config,
@@ -131,12 +135,17 @@ impl Connector {
         way: &Transport,
         config: &RedisConfig,
         look: Look,
+        questions: &[Cmd],
         wakeups: Option<Weak<Wakeups>>,
-    ) -> Result<Wire, BackendError> {
+    ) -> Result<(Wire, Answers), BackendError> {
         let call = Call::within(&self.pace, config.connect_timeout);
-        let opening = Box::pin(Wire::open(op, way, config, look, &self.clock, &self.context, wakeups));
+        let opening = Box::pin(Wire::open(op, way, config, look, questions, &self.context, wakeups));
         match call.handshake(opening).await {
-            Some(opened) => opened,
+            Some(opened) => opened.inspect(|(_, told)| {
+                if let Some(us) = told.clock_us {
+                    self.clock.learn(us, told.read.end);
+                }
+            }),
             // Sleeps end at once when the watchdog has stopped.
             None if self.now() < call.first_deadline() => Err(closed(op)),
             None => Err(way.trouble(op, std::io::ErrorKind::TimedOut.into())),
@@ -157,10 +166,12 @@ impl Connector {
             let (way, watched) = conn.way(op).await?;
             let subscribes = purpose == Purpose::Renewals && !conn.config.forbids_resp3;
             let wakeups = subscribes.then(|| Weak::clone(&conn.wakeups));
-            let mut wire = conn.dial(op, &way, &conn.config, look, wakeups).await?;
+            let asked = conn.identity.questions();
+            let (mut wire, told) = conn.dial(op, &way, &conn.config, look, &asked.commands, wakeups).await?;
             if let Some(node) = conn.config.node.as_ref().filter(|node| !node.fallbacks.is_empty()) {
                 node.members(op, &wire, &way, &conn.config).await?;
             }
+            wire.is_synced = conn.identity.learn(&asked, told, &wire.server, &watched);
             wire.watched = watched;
             conn.generation.connected_to(&wire.server.run_id);
             Ok(wire)

@@ -2,6 +2,7 @@
 
 pub(crate) mod connector;
 pub(crate) mod guides;
+pub(crate) mod identity;
 pub(crate) mod link;
 pub(crate) mod replicas;
 pub(crate) mod reports;

@@ -1,11 +1,12 @@
 //! What the server is: looked at when a connection is made, before anything is asked on it.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use leasehold_backend_common::ServerClock;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use parking_lot::Mutex;
-use redis::Value;
+use redis::{Cmd, Value};
 
 use crate::error::refused;
 
@@ -40,6 +41,14 @@ pub(crate) struct Server {
     pub(crate) appends: bool,
     /// Those that are connected.
     pub(crate) replicas: u32,
+    /// A lower bound.
+    pub(crate) uptime: Option<Duration>,
+    /// Whether its data continues another replication history: after a promotion, and from Redis 7 on also after a restart from
+    /// the snapshot of a primary with replicas.
+    pub(crate) has_second_history: bool,
+    replication_id: String,
+    /// Whether it shows that it has received nothing as a replica. Redis 6.2 does not.
+    has_never_followed: bool,
 }
 
 /// How strict the look is.
@@ -75,10 +84,22 @@ impl Server {
                 "maxclients" => server.max_clients = value.parse().unwrap_or(0),
                 "aof_enabled" => server.appends = value == "1",
                 "connected_slaves" => server.replicas = value.parse().unwrap_or(0),
+                // The server subtracts whole seconds, which can add almost one.
+                "uptime_in_seconds" => {
+                    server.uptime = value.parse().ok().map(|s: u64| Duration::from_secs(s.saturating_sub(1)));
+                }
+                "second_repl_offset" => server.has_second_history = value != "-1",
+                "master_replid" => server.replication_id = value.to_owned(),
+                "total_net_repl_input_bytes" => server.has_never_followed = value == "0",
                 _ => {}
             }
         }
         server
+    }
+
+    /// Identifies the promotion of a former replica. The ID of any other primary changes when its first replica attaches.
+    pub(crate) fn term(&self) -> Option<&str> {
+        (self.has_second_history && !self.has_never_followed).then_some(&self.replication_id)
     }
 
     /// What `HELLO` and the setting `maxmemory-policy` tell of a server without `INFO`. One that does not tell its role is
@@ -194,6 +215,18 @@ pub(crate) fn setting(answer: &Value) -> Option<String> {
     }
 }
 
+/// Asks for the settings that [`syncs_each_write`] reads.
+pub(crate) fn fsync_question() -> Cmd {
+    redis::cmd("CONFIG").arg("GET").arg("*appendfsync*").take()
+}
+
+/// Whether an append-only file is synced before each response. False if the server has refused to tell.
+pub(crate) fn syncs_each_write(answer: &Value) -> bool {
+    let settings: HashMap<String, String> = redis::from_redis_value(answer.clone()).unwrap_or_default();
+    let is = |name: &str, value: &str| settings.get(name).is_some_and(|set| set == value);
+    is("appendfsync", "always") && !is("no-appendfsync-on-rewrite", "yes")
+}
+
 /// How often a new connection has reached another process than the connection before, and the last `run_id`.
 #[derive(Debug, Default)]
 pub(crate) struct Generation(Mutex<(u64, String)>);
@@ -248,6 +281,18 @@ mod tests {
         assert_eq!(judged("7.0.15", "255.255.255", FIRST), None);
         let node = Server::read(&GOOD.replace("standalone", "cluster"));
         assert!(node.judge("connect", FIRST, true).is_ok());
+    }
+
+    #[test]
+    fn a_promotion_is_told_from_a_restart() {
+        for (what, info, term) in [
+            ("a first primary", "second_repl_offset:-1\ntotal_net_repl_input_bytes:0", None),
+            ("restarted from a snapshot", "second_repl_offset:51\ntotal_net_repl_input_bytes:0", None),
+            ("promoted", "second_repl_offset:51\ntotal_net_repl_input_bytes:309", Some("id")),
+            ("promoted, in Redis 6.2", "second_repl_offset:51", Some("id")),
+        ] {
+            assert_eq!(Server::read(&format!("master_replid:id\n{info}")).term(), term, "{what}");
+        }
     }
 
     #[test]

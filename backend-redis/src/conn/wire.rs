@@ -12,10 +12,10 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join4};
+use futures_util::future::{OptionFuture, join5};
+use leasehold_backend_common::Secret;
 use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::net::{Stream, Transport, tls_trouble};
-use leasehold_backend_common::{Secret, ServerClock};
 use leasehold_core::{BackendContext, BackendError, BootTime, Wakeups};
 use redis::aio::{MultiplexedConnection, SendError};
 use redis::{AsyncConnectionConfig, Cmd, Msg, PushInfo, RedisConnectionInfo, RedisError, Value};
@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use crate::config::SCHEMES;
+use crate::conn::identity::Answers;
 use crate::conn::server::{Look, Server, Watched, setting};
 use crate::error::{self, Does, ERRORS, login_refused, naming_maxclients, native};
 use crate::{Protocol, RedisConfig};
@@ -44,6 +45,8 @@ pub(crate) struct Wire {
     /// Whether it speaks RESP3 and wakes waiters with its messages, so that it can subscribe beside its calls.
     pub(crate) can_subscribe: bool,
     pub(crate) server: Server,
+    /// Whether the server syncs each write before it responds.
+    pub(crate) is_synced: bool,
     /// What Sentinels said when they named this server.
     pub(crate) watched: Watched,
     waiting: Arc<AtomicUsize>,
@@ -78,16 +81,16 @@ impl Unanswered {
 
 impl Wire {
     /// Connects and looks at the server, on the runtime that polls this. Bounded by the caller. With `wakeups` it can
-    /// subscribe, if the server has RESP3.
+    /// subscribe, if the server has RESP3. The `questions` go with the handshake.
     pub(crate) async fn open(
         op: &'static str,
         transport: &Transport,
         config: &RedisConfig,
         look: Look,
-        clock: &ServerClock,
+        questions: &[Cmd],
         context: &BackendContext,
         wakeups: Option<Weak<Wakeups>>,
-    ) -> Result<Self, BackendError> {
+    ) -> Result<(Self, Answers), BackendError> {
         let broken = |e| handshake_error(op, transport, e);
         let mut subscribing = None;
         if let Some(wakeups) = wakeups {
@@ -101,15 +104,17 @@ impl Wire {
         };
         let select = (config.db != 0).then(|| redis::cmd("SELECT").arg(config.db).take());
         let optional = |command: Option<Cmd>| OptionFuture::from(command.map(|command| wire.plain(command)));
+        let sent_at = context.now();
         // One round trip, in this order. A pipeline would lose the first answer of a server that refuses and hangs up.
-        let (login, info, select, time) = join4(
+        let (login, info, select, time, values) = join5(
             optional(login),
             wire.plain(redis::cmd("INFO")),
             optional(select),
             wire.probe("TIME", context),
+            OptionFuture::from((!questions.is_empty()).then(|| wire.pipelined(questions))),
         )
         .await;
-        let answered_at = context.now();
+        let read = sent_at..context.now();
         if let Some(answer) = login {
             answer.map_err(broken)?.extract_error().map_err(|e| login_refused(op, &e))?;
         }
@@ -119,10 +124,9 @@ impl Wire {
         if let Some(answer) = select {
             accepted(op, answer.map_err(broken)?)?;
         }
-        if let Some(us) = micros(&accepted(op, time.map_err(broken)?)?) {
-            clock.learn(us, answered_at);
-        }
-        Ok(wire)
+        let clock_us = micros(&accepted(op, time.map_err(broken)?)?);
+        let values = values.transpose().map_err(broken)?.unwrap_or_default();
+        Ok((wire, Answers { clock_us, values, read }))
     }
 
     /// The answers of somebody who only tells where servers are, on a connection for these questions alone. The login
@@ -196,6 +200,7 @@ impl Wire {
             ended,
             can_subscribe,
             server: Server::default(),
+            is_synced: false,
             watched: Watched::default(),
             waiting,
             quiet_since: AtomicU64::new(0),

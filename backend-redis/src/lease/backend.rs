@@ -186,6 +186,9 @@ impl LeaseBackend for RedisBackend {
         facets.waiters = Some(self);
         facets.convert = Some(self);
         facets.grants_permits = self.store.grants_permits();
+        if self.store.config.recovery_delay {
+            facets.forgetful = Some(self);
+        }
         // What a quorum asks of a node is one step of one server.
         if self.cluster.is_none() {
             facets.member = Some(self);

@@ -70,7 +70,10 @@ impl Store {
             if is_long {
                 run.arg("");
             }
-            let answer = self.run(call, Does::Write, Purpose::Attempt, &run).await?;
+            let answer = match self.conn.identity.is_outdated(self.now()) {
+                true => Box::pin(self.run_identifying(call, &run)).await?,
+                false => self.run(call, Does::Write, Purpose::Attempt, &run).await?,
+            };
             match Answer::read(OP, answer)? {
                 Answer::Granted { token, server_us, namespace, permits } => {
                     self.holds_for(request.store_ttl);

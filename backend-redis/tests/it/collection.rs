@@ -178,7 +178,8 @@ async fn a_connected_client_sweeps_by_itself_unless_it_serves_a_quorum() {
     // The quorum's timer has fired by the second pass.
     for _ in 0..2 {
         add_old_floors(&plain.server, 2_500);
-        until("everything is gone", SOON, async || (plain.keys() == [NAMESPACE]).then_some(())).await;
+        let lasting = [NAMESPACE, "lh:default:m:server"];
+        until("everything is gone", SOON, async || (plain.keys() == lasting).then_some(())).await;
     }
     assert!(floors(&node.server) > 2_500);
 }

@@ -15,6 +15,7 @@ mod permits;
 mod queue;
 mod readers;
 mod reconnecting;
+mod recovery;
 mod secrets;
 mod states;
 mod waiters;

@@ -155,7 +155,7 @@ fn what_is_wrong_with_a_redis_server_has_its_id() {
     let replica = sound().replica_of(primary.addr()).start().expect("a replica");
     replica.wait_linked();
     doctor(&bench, &replica.url(), &[]).assert("a replica", "LH013", 2);
-    doctor(&bench, &primary.url(), &[]).assert("a failover may come", "LH204", 0);
+    doctor(&bench, &primary.url(), &[]).assert("a failover may come", "LH204", 1);
     let evicts = sound().max_memory(100 << 20, "allkeys-lru").start().expect("a server");
     doctor(&bench, &evicts.url(), &[]).assert("it evicts", "LH013", 2);
     let accepted = format!("{}?allow_eviction=1", evicts.url());
@@ -163,7 +163,7 @@ fn what_is_wrong_with_a_redis_server_has_its_id() {
     let forgets = RedisServer::plain().expect("a server");
     doctor(&bench, &forgets.url(), &[]).assert("it keeps nothing", "LH202", 1);
     let late = RedisOptions::new().persistence(Persistence::AppendEverySecond).start().expect("a server");
-    doctor(&bench, &late.url(), &[]).assert("it writes later", "LH203", 0);
+    doctor(&bench, &late.url(), &[]).assert("it writes later", "LH203", 1);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::output::exit::Failure;
 /// Parameters whose names contain one of these say how a store is reached or used, and not which one it is. Any other parameter
 /// may select a store, also in a third party's URL.
 const ACCESS_PARAMS: &str = "allow_ appName application_name auth checksum connection credentials demand max_ min_epoch pass \
-    poll pooler protocol queue quorum_id skew sse ssl synchronous tick timeout tls user wait_replicas";
+    poll pooler protocol queue quorum_id recovery_delay skew sse ssl synchronous tick timeout tls user wait_replicas";
 
 /// The file that records are written to. Those of a migration go to its target's file, so they outlast it.
 pub(super) fn own_file(url: &StoreUrl) -> Result<PathBuf, Failure> {
