@@ -11,9 +11,11 @@ mod collect;
 mod last_grants;
 pub(crate) mod member;
 mod movable;
+mod persist;
 mod scan;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 
 use futures_util::{StreamExt, TryStreamExt};
 use leasehold_backend_common::validate;
@@ -136,6 +138,15 @@ impl LeaseAdmin for RedisBackend {
                 return Ok(epoch);
             }
         }
+    }
+
+    /// Starts a snapshot or a rewrite of the append-only file, unless the server syncs every write.
+    async fn persist_epoch(&self) -> Result<(), BackendError> {
+        self.persist().await.map_err(BackendError::with_unknown_effect)
+    }
+
+    fn volatile_epoch(&self) -> u64 {
+        self.store.conn.identity.volatile_epoch.load(Ordering::Relaxed)
     }
 
     /// Keeps floors that are ahead of the server's clock or of the namespace's epoch, and all of a sealed namespace.

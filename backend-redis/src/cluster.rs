@@ -18,6 +18,7 @@ mod node;
 use std::collections::{BTreeSet, HashMap};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
@@ -104,6 +105,8 @@ impl Cluster {
         let one = cluster.begin_with_any(OP).await?;
         let has_all = cluster.places().replicas.iter().all(|replicas| config.wait_replicas >= *replicas);
         common.set_replicated(one.is_replicated() && has_all);
+        let volatile_epoch = one.conn.identity.volatile_epoch.load(Ordering::Relaxed);
+        common.conn.identity.volatile_epoch.store(volatile_epoch, Ordering::Relaxed);
         Ok(Some((common, cluster)))
     }
 

@@ -25,7 +25,8 @@ impl StoreUrl {
 
 /// Raises the store's epoch above every token that it remembers, and above `above`. Returns the new epoch.
 ///
-/// After a restore, pass the highest token that any resource has seen.
+/// After a restore, pass the highest token that any resource has seen. It returns when the epoch is durable. If the server cannot
+/// make it so, new clients [need it as their `min_epoch`](crate::LeaseAdmin::volatile_epoch).
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] if a migration has sealed the store, which a later epoch would reopen;
@@ -55,5 +56,6 @@ pub async fn raise_epoch(store: &dyn LeaseBackend, above: Option<Token>) -> Resu
     if epoch < least.epoch() {
         admin.raise_floor(None, least).await.map_err(BackendError::with_unknown_effect)?;
     }
+    admin.persist_epoch().await.map_err(BackendError::with_unknown_effect)?;
     Ok(epoch.max(least.epoch()))
 }

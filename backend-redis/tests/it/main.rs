@@ -7,6 +7,7 @@ mod closing;
 mod collection;
 mod connections;
 mod deployments;
+mod epochs;
 mod errors;
 mod events;
 mod from_client;

@@ -32,9 +32,14 @@ pub(crate) fn run(target: Target<'_>, command: EpochCommand) -> Result<Ending, F
             Some(token) => format!("{token} and every token that the store remembers"),
             None => "every token that the store remembers; after a restore, use --above".to_owned(),
         };
+        let why = match client.backend().facets().admin.is_some_and(|admin| admin.volatile_epoch() > 0) {
+            true => {
+                "The server could not make the epoch durable, so new clients without min_epoch are refused:"
+            }
+            false => "So that tokens keep rising after a data loss,",
+        };
         print(format!(
-            "Epoch {epoch}: later tokens exceed {exceeded}. Held leases keep their tokens.\n\
-         So that tokens keep rising after a data loss, {}\n",
+            "Epoch {epoch}: later tokens exceed {exceeded}. Held leases keep their tokens.\n{why} {}\n",
             store.min_epoch_advice(epoch)
         ))
     })

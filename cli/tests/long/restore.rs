@@ -62,9 +62,11 @@ fn sqlite() {
 
 #[test]
 fn redis() {
-    let server = RedisOptions::new().persistence(Persistence::Snapshot).start().expect("a server");
-    let restore = || server.restart(Keep::Data).expect("restarted");
-    follow_the_runbook(&Bench::new(), &server.url(), || drop(server.must(["SAVE"])), restore);
+    let options = RedisOptions::new().persistence(Persistence::Snapshot).config("save", "3600 1");
+    let server = options.start().expect("a server");
+    // A raise replaces the snapshot, so the backup is that of an empty server.
+    let restore = || server.restart(Keep::Nothing).expect("restarted");
+    follow_the_runbook(&Bench::new(), &server.url(), || (), restore);
 }
 
 #[test]

@@ -9,6 +9,11 @@ use crate::common::{Bench, Ran, field, finish_started};
 
 const ACCEPT: &str = "durability,short-ttl,long-ttl,ttl-change,min-hold,lock-delay,order,notify";
 
+/// A server that can make an epoch durable, and takes no snapshot of its own during a test.
+fn saving() -> RedisOptions {
+    RedisOptions::new().persistence(Persistence::Snapshot).config("save", "3600 1")
+}
+
 /// Two Redis servers. Jobs have used the first.
 struct Fleet {
     bench: Bench,
@@ -19,7 +24,7 @@ struct Fleet {
 
 impl Fleet {
     fn new() -> Self {
-        let start = || RedisOptions::new().persistence(Persistence::Snapshot).start().expect("a server");
+        let start = || saving().start().expect("a server");
         let servers = [start(), start()];
         let [old, new] = servers.each_ref().map(|server| format!("redis://{}/0", server.addr()));
         let fleet = Fleet { bench: Bench::new(), servers, old, new };
@@ -230,7 +235,7 @@ fn clients_outlive_the_source_after_the_finish() {
     is_excluded();
     assert_eq!(field(&fleet.migrate("status", &url), "seal_lost").as_deref(), Some("true"));
     fleet.migrate("finish", &url);
-    assert_eq!(fleet.run(&fleet.old).code, 78, "it is sealed again");
+    assert_eq!(fleet.run(&format!("{}?recovery_delay=0", fleet.old)).code, 78, "it is sealed again");
     source.restart(Keep::Nothing).expect("restarted");
     is_excluded();
     source.freeze();
@@ -288,7 +293,7 @@ fn plan_changes_and_creates_nothing() {
 #[test]
 fn names_and_passwords_work_and_a_job_survives_the_last_step() {
     let fleet = Fleet::new();
-    let target = RedisOptions::new().password("p%41+=&").start().expect("a server");
+    let target = saving().password("p%41+=&").start().expect("a server");
     let new = format!("redis://:p%2541%2B%3D%26@{}", target.addr());
     let configure = |prod: &str| {
         let stores = [("old", &*fleet.old), ("new", &new), ("prod", prod)];
@@ -381,6 +386,25 @@ fn tokens_rise_over_a_data_loss_after_an_abort_and_after_a_finish() {
     assert!(fleet.runs(&plain) > before);
     // Not even a wrong one reopens a sealed store.
     assert_eq!(fleet.run(&format!("{}?min_epoch=99", fleet.old)).code, 78);
+}
+
+#[test]
+fn a_server_without_persistence_serves_only_the_url_with_its_epoch() {
+    let fleet = Fleet::new();
+    fleet.servers[1].must(["CONFIG", "SET", "save", ""]);
+    let url = fleet.prepare(&fleet.old, &fleet.new);
+    let finished = fleet.migrate("finish", &url);
+    assert_eq!(field(&finished, "needs_min_epoch").as_deref(), Some("true"));
+    fleet.refuses("Set min_epoch=", || fleet.run(&fleet.new));
+    let plain = field(&finished, "plain_url").expect("it is printed");
+    assert!(fleet.runs(&url) < fleet.runs(&plain));
+
+    let raised = succeeded(fleet.bench.ran(&["epoch", "raise", "--store", &fleet.new]));
+    let (_, later) = raised.split_once("are refused: give clients this URL: ").expect(&raised);
+    fleet.refuses("Set min_epoch=", || fleet.run(&plain));
+    let before = fleet.runs(later.trim());
+    fleet.servers[1].restart(Keep::Nothing).expect("restarted");
+    assert!(fleet.runs(later.trim()) > before);
 }
 
 #[cfg(feature = "zk")]

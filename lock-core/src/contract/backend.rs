@@ -297,6 +297,24 @@ pub trait LeaseAdmin: Debug + Send + Sync {
     /// If the future is dropped, the epoch may have been raised.
     async fn raise_epoch(&self) -> Result<u64, BackendError>;
 
+    /// Returns when the store's epoch survives a crash. If the server cannot make it so, records it as the
+    /// [volatile epoch](LeaseAdmin::volatile_epoch) instead. The default suits a store whose raises are durable by themselves.
+    ///
+    /// # Errors
+    /// Any kind. The epoch may then be neither durable nor recorded. Safe to retry.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the same holds.
+    async fn persist_epoch(&self) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    /// The epoch that [`LeaseAdmin::persist_epoch`] could not make durable, or 0. A new client with a lower `min_epoch` is granted
+    /// nothing. It does no I/O: the backend reads it when it connects.
+    fn volatile_epoch(&self) -> u64 {
+        0
+    }
+
     /// Removes the leftover records of free names, and returns their number. The step that removes a record
     /// also raises the floor of all names to its token, so tokens never decrease. Taken names and fenced
     /// values are kept.

@@ -81,6 +81,11 @@ pub(super) fn status_text(status: &MigrationStatus, plain: &Store) -> String {
     if let Some(epoch) = status.min_epoch {
         text.push_str(&format!("\nEPOCH    {epoch}: {}", plain.min_epoch_advice(epoch)));
     }
+    if status.needs_min_epoch {
+        text.push_str(
+            "\n         the target could not make it durable, so new clients without min_epoch are refused",
+        );
+    }
     text
 }
 
@@ -96,6 +101,7 @@ pub(super) fn status_json(status: &MigrationStatus, plain: &Store) -> Value {
         "stage": stage_word(status),
         "seal_lost": status.is_seal_lost,
         "min_epoch": status.min_epoch,
+        "needs_min_epoch": status.needs_min_epoch,
         "plain_url": status.min_epoch.and_then(|epoch| plain.with_min_epoch(epoch)),
         "source_names": status.source_names,
         "target_names": status.target_names,

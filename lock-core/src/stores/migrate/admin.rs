@@ -224,6 +224,13 @@ impl LeaseAdmin for MigratingBackend {
         Ok(())
     }
 
+    async fn persist_epoch(&self) -> Result<(), BackendError> {
+        for side in self.granting().await? {
+            self.admin(side).persist_epoch().await?;
+        }
+        Ok(())
+    }
+
     async fn raise_epoch(&self) -> Result<u64, BackendError> {
         let sides: Vec<Side> = self.granting().await?.collect();
         for &side in &sides {

@@ -2,6 +2,8 @@
 //!
 //! The check reads the target's record. A login with permissions for leases only cannot, so the coordinator also holds a
 //! marker lease in the target, on stores whose leases can last long enough.
+//!
+//! The same guard refuses a client whose `min_epoch` lacks an epoch that the store could not make durable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +33,8 @@ const MARKER_OWNER: OwnerId = OwnerId::from_bytes(*b"migration-target");
 const MARKER: &str = "target";
 
 /// Makes a connected store ready for a client: it grants no token in an epoch below `min_epoch`, and nothing while it is
-/// [the target of an unfinished migration](guard_target). Every function that connects a client ends with this one.
+/// [the target of an unfinished migration](guard_target), or if `min_epoch` is below its
+/// [volatile epoch](crate::LeaseAdmin::volatile_epoch). Every function that connects a client ends with this one.
 ///
 /// # Errors
 /// [`ErrorKind::ConfigInvalid`] for an epoch above [`Token::EPOCH_MAX`](crate::Token::EPOCH_MAX), or a retryable error of a
@@ -56,7 +59,13 @@ pub async fn safeguard_after(
     context: &BackendContext,
     took: Duration,
 ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-    Ok(guard_within(with_min_epoch(min_epoch, store).await?, context, CHECK_WITHIN.max(took)).await)
+    let store = with_min_epoch(min_epoch, store).await?;
+    let missing_epoch =
+        store.facets().admin.map(|admin| admin.volatile_epoch()).filter(|epoch| *epoch > min_epoch);
+    if missing_epoch.is_some() {
+        return Ok(Arc::new(Guarded { store, is_clear: AtomicBool::new(false), missing_epoch }));
+    }
+    Ok(guard_within(store, context, CHECK_WITHIN.max(took)).await)
 }
 
 /// Returns `store`, or a backend that refuses to acquire there while it is the target of an unfinished migration. Other
@@ -82,7 +91,11 @@ async fn guard_within(
     if let Some(reported) = context.reported.as_ref().filter(|_| was_read) {
         reported.first_read.get_or_init(|| context.now().since(asked_at));
     }
-    if is_clear { store } else { Arc::new(Guarded { store, is_clear: AtomicBool::new(false) }) }
+    if is_clear {
+        store
+    } else {
+        Arc::new(Guarded { store, is_clear: AtomicBool::new(false), missing_epoch: None })
+    }
 }
 
 /// Fails only if a retry may succeed.
@@ -130,10 +143,21 @@ pub(super) async fn update_marker(
 struct Guarded {
     store: Arc<dyn LeaseBackend>,
     is_clear: AtomicBool,
+    /// The `min_epoch` that this client would need.
+    missing_epoch: Option<u64>,
 }
 
 impl Guarded {
     async fn check(&self, name: &LeaseName) -> Result<(), BackendError> {
+        if let Some(epoch) = self.missing_epoch {
+            let message = format!(
+                "the server could not make epoch {epoch} durable, so tokens would fall after a crash; nothing was granted. Set min_epoch={epoch} in the store URL, or pass it where a client is built without a URL"
+            );
+            // why: nothing was sent.
+            let error =
+                BackendError::refusal(ErrorKind::ConfigInvalid, self.profile().name, "acquire", message);
+            return Err(error.with_name(name));
+        }
         if self.is_clear.load(Ordering::Relaxed) || !is_reserved(&*self.store).await? {
             self.is_clear.store(true, Ordering::Relaxed);
             return Ok(());

@@ -339,6 +339,14 @@ impl LeaseAdmin for SideStore {
         call!(self.admin => raise_epoch())
     }
 
+    async fn persist_epoch(&self) -> Result<(), BackendError> {
+        call!(self.admin => persist_epoch())
+    }
+
+    fn volatile_epoch(&self) -> u64 {
+        self.connected_store().and_then(|store| store.facets().admin).map_or(0, LeaseAdmin::volatile_epoch)
+    }
+
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         call!(self.admin => collect_garbage())
     }

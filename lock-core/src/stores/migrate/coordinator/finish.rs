@@ -137,7 +137,8 @@ impl Migration {
             let source = self.place(Side::Source)?;
             source.commit(source.begin().await?, &record).await?;
         }
-        self.update_marker().await
+        self.update_marker().await?;
+        Ok(self.admin(Side::Target)?.persist_epoch().await?)
     }
 
     /// Whether a store's floor is a seal. False where the store does not show its floor.

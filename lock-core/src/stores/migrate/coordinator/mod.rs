@@ -284,7 +284,10 @@ impl Migration {
             }
             Move::Final => {
                 self.remove_originals(&change).await?;
-                return self.finalise(&now).await;
+                let moved = self.finalise(&now).await?;
+                // Last, so that the final record is saved with it.
+                self.admin(Side::Target)?.persist_epoch().await?;
+                return Ok(moved);
             }
             Move::WaitForClients => {
                 let to = if forward { Phase::Target } else { Phase::Source };

@@ -37,6 +37,8 @@ pub struct MigrationStatus {
     pub target_names: Option<usize>,
     /// The `min_epoch` for the plain URL of the store that clients use alone. None while they lock both, and in epoch 0.
     pub min_epoch: Option<u64>,
+    /// The target could not make its epoch durable, and refuses new clients without that `min_epoch`.
+    pub needs_min_epoch: bool,
 }
 
 impl Migration {
@@ -57,6 +59,7 @@ impl Migration {
             source_names: 0,
             target_names: None,
             min_epoch: None,
+            needs_min_epoch: false,
         };
         // The source first: a coordinator writes a pairing to the source last, and the end of a migration to the target last.
         let (here, there) = (self.record(Side::Source).await?, self.record(Side::Target).await?);
@@ -90,6 +93,7 @@ impl Migration {
         }
         if self.target.is_some() {
             status.target_names = Some(self.count_names(Side::Target).await?);
+            status.needs_min_epoch = status.is_final && self.admin(Side::Target)?.volatile_epoch() > 0;
         }
         if self.source.is_some() {
             status.clients = self.clients().await?;
