@@ -1,13 +1,15 @@
 //! How `check`, `fence` and `step` reach the store. Inside a job they outlast every outage that the job's lease outlasts.
 
+use std::time::Duration;
+
 use leasehold::backend::Retry;
-use leasehold::{Clock, LeaseClient, SystemClock, Token, Watchdog};
+use leasehold::{LeaseClient, Token, Watchdog};
 use serde_json::json;
 
 use crate::context::config::Store;
 use crate::context::connect::{CLEAN_UP_LIMIT, Patience, Target, block_on, client, finish};
 use crate::context::job_env;
-use crate::context::outage::{OUTAGE_MAX, briefly};
+use crate::context::outage::{OUTAGE_MAX, briefly, retrying};
 use crate::context::timing::in_time;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::Reporter;
@@ -60,15 +62,8 @@ impl<'a> InJob<'a> {
 
     /// Repeats `call` after a passing error, until the job's lease has ended.
     pub(crate) async fn repeat<T>(&self, call: impl AsyncFn() -> Result<T, Failure>) -> Result<T, Failure> {
-        let Some(mut retry) = self.retry.clone() else { return call().await };
-        loop {
-            let tried = SystemClock.now();
-            let failure = match call().await {
-                Err(failure) => failure,
-                result => return result,
-            };
-            let (now, is_new) = (SystemClock.now(), retry.failing_since().is_none());
-            let Some(next) = retry.next(failure.setback, tried, now) else { return Err(failure) };
+        let Some(retry) = self.retry.clone() else { return call().await };
+        let before_pause = |failure: &Failure, is_new: bool| {
             if job_env::token_of_job().is_ok_and(self.has_passed) {
                 let message = format_args!(
                     "the job's lease has ended during an outage ({}). Stop the work",
@@ -80,7 +75,8 @@ impl<'a> InJob<'a> {
                 let line = format_args!("waiting for a connection: {}", failure.message);
                 self.reporter.warn("warning", json!({}), line);
             }
-            tokio::time::sleep(next.since(now)).await;
-        }
+            Ok(())
+        };
+        retrying(retry, Duration::MAX, call, before_pause).await
     }
 }

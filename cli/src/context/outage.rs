@@ -19,18 +19,29 @@ pub(crate) async fn briefly<T>(
     timeout: Duration,
     call: impl AsyncFn() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    let mut retry = Retry::of_try(timeout);
+    // A scan may have made progress for most of its time.
+    retrying(Retry::of_try(timeout), timeout / 2, call, |_, _| Ok(())).await
+}
+
+/// Repeats `call` for as long as `retry` says, and counts at most `counted_max` of a failed call as part of the outage.
+/// `before_pause` gets the failure and whether it is the first, and can end the retries.
+pub(crate) async fn retrying<T>(
+    mut retry: Retry,
+    counted_max: Duration,
+    call: impl AsyncFn() -> Result<T, Failure>,
+    before_pause: impl Fn(&Failure, bool) -> Result<(), Failure>,
+) -> Result<T, Failure> {
     loop {
         let tried = SystemClock.now();
         let failure = match call().await {
             Err(failure) => failure,
             result => return result,
         };
-        // A scan may have made progress for most of its time.
-        let now = SystemClock.now();
-        let Some(next) = retry.next(failure.setback, tried.max(now.before(timeout / 2)), now) else {
+        let (now, is_first) = (SystemClock.now(), retry.failing_since().is_none());
+        let Some(next) = retry.next(failure.setback, tried.max(now.before(counted_max)), now) else {
             return Err(failure);
         };
+        before_pause(&failure, is_first)?;
         tokio::time::sleep(next.since(now)).await;
     }
 }
