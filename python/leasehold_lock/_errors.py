@@ -47,7 +47,9 @@ class Nested(Error):
 
 
 class Unavailable(Error):
-    """The store did not respond. A write may still have been applied."""
+    """The store did not respond, so a write may still have been applied. Or it is in its recovery delay."""
+
+    recovers_in: float | None = None  # Seconds left of the recovery delay, if that is the cause.
 
 
 class Done(Exception):

@@ -1,5 +1,7 @@
 //! Maps errors to the exceptions of `_errors.py`.
 
+use std::time::Duration;
+
 use leasehold::{AcquireError, BackendError, Error, ErrorKind, HolderInfo, HolderView};
 use pyo3::prelude::*;
 
@@ -16,6 +18,8 @@ macro_rules! exceptions {
         #[derive(Clone)]
         pub(crate) enum Failure {
             Held(String, Option<Box<HolderView>>),
+            /// `Unavailable`, with what is left of the recovery delay.
+            Recovering(String, Duration),
             $($variant(String)),+
         }
 
@@ -23,6 +27,7 @@ macro_rules! exceptions {
             fn from(failure: Failure) -> Self {
                 match failure {
                     Failure::Held(message, holder) => Python::attach(|py| held(py, message, holder.as_deref())),
+                    Failure::Recovering(message, left) => Python::attach(|py| recovering(py, message, left)),
                     $(Failure::$variant(message) => raised::$class::new_err(message)),+
                 }
             }
@@ -43,6 +48,13 @@ fn held(py: Python<'_>, message: String, holder: Option<&HolderView>) -> PyErr {
     let error = py.get_type::<raised::Held>().call1((message,));
     error
         .and_then(|error| error.setattr("_holder", holder).map(|()| PyErr::from_value(error)))
+        .unwrap_or_else(|error| error)
+}
+
+fn recovering(py: Python<'_>, message: String, left: Duration) -> PyErr {
+    let error = py.get_type::<raised::Unavailable>().call1((message,));
+    error
+        .and_then(|error| error.setattr("recovers_in", left.as_secs_f64()).map(|()| PyErr::from_value(error)))
         .unwrap_or_else(|error| error)
 }
 
@@ -89,7 +101,10 @@ impl From<Error> for Failure {
 
 impl From<BackendError> for Failure {
     fn from(error: BackendError) -> Self {
-        Failure::of_kind(error.kind(), error.to_string())
+        match error.recovers_in() {
+            Some(left) => Failure::Recovering(error.to_string(), left),
+            None => Failure::of_kind(error.kind(), error.to_string()),
+        }
     }
 }
 
