@@ -45,10 +45,10 @@ pub(crate) struct AcquireArgs {
     /// Time until the lease expires. Nothing renews it, and nothing stops the work then
     #[arg(long = "for", value_name = "DURATION", value_parser = parse_positive, allow_hyphen_values = true)]
     duration: Duration,
-    /// Fail at once if the lease is held
+    /// Fail at once if the lease is held. A store's recovery delay is still waited out
     #[arg(short = 'n', long, aliases = ["nonblock", "nb"], conflicts_with = "wait")]
     no_wait: bool,
-    /// Give up after this time; 0 means --no-wait [default: no limit]
+    /// Give up after this time, but not during a recovery delay; 0 means --no-wait [default: no limit]
     #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true)]
     wait: Option<Duration>,
     /// Exit code if the lease is held or the wait times out

@@ -81,7 +81,7 @@ pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, 
     // A path that cannot be written should fail before the run, not after it.
     write_junit(args.junit.as_deref(), "")?;
     let interruption = Interruption::watch()?;
-    let (url, link) = (store.url.clone(), link(&store.url));
+    let (url, link) = (store.clone().for_scratch_names().url, link(&store.url));
     let mut suite = Suite::new(move || Box::new(harness(url.clone(), link)))
         .map_err(|why| Failure::new(Exit::Unavailable, format_args!("{}: {why}", store.url)))?;
     if let Some(limit) = args.case_timeout.or(args.endurance.then_some(endurance::CASE_LIMIT)) {

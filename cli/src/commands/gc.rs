@@ -5,6 +5,7 @@ use leasehold::{BackendContext, Error, LeaseClient, LeaseName};
 
 use crate::context::admin::admin;
 use crate::context::connect::Target;
+use crate::context::recovery::outwait;
 use crate::context::timing::scan;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::progress::with_progress;
@@ -26,7 +27,7 @@ async fn gc(client: &LeaseClient, context: &BackendContext, args: &GcArgs) -> Re
         return collect(client, context).await;
     }
     for name in &args.forget {
-        print(match client.forget_values(name).await.map_err(failed)? {
+        print(match outwait(async || client.forget_values(name).await.map_err(failed)).await? {
             true => format!("{name:?} has no fenced values and no high-water mark now.\n"),
             false => {
                 format!("{name:?} has no fenced values now. This store cannot remove its high-water mark.\n")

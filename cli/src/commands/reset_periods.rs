@@ -1,11 +1,12 @@
 //! `leasehold reset-periods`: forgets finished periods and keys.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
-use leasehold::{LeaseName, Schedule};
+use leasehold::{LeaseName, Schedule, Settings};
 
 use crate::context::connect::Target;
+use crate::context::recovery::outwait;
 use crate::context::values::{key, per};
 use crate::output::exit::{Ending, Failure};
 use crate::output::period::{document, failed, table};
@@ -41,13 +42,18 @@ pub(crate) fn run(target: Target<'_>, args: &ResetArgs) -> Result<Ending, Failur
     target.session(async |client, _| {
         let (name, profile) = (&args.name, client.profile());
         let ttl = RESET_TTL.max(profile.ttl_min).min(profile.ttl_max);
-        let lock = client.lock(name).ttl(ttl).label(who()).wait(args.wait);
+        let lock = client.lock(name).settings(Settings::new().reporting_recovery()).ttl(ttl).label(who());
         let schedule = args.once_per.clone().or_else(|| args.once_for.clone());
-        let forgotten = match args.older_than {
-            Some(age) => lock.reset_keys_older_than(age).await,
-            None => lock.reset_periods(schedule).await,
+        let began = Instant::now();
+        let reset = async || {
+            let lock = lock.clone().wait(args.wait.saturating_sub(began.elapsed()));
+            let forgotten = match args.older_than {
+                Some(age) => lock.reset_keys_older_than(age).await,
+                None => lock.reset_periods(schedule.clone()).await,
+            };
+            forgotten.map_err(failed)
         };
-        let forgotten = forgotten.map_err(failed)?;
+        let forgotten = outwait(reset).await?;
         print(match &*forgotten {
             _ if args.json => document(name, "forgotten", &forgotten),
             [] => format!("No such period of {name:?} is recorded: nothing to do.\n"),

@@ -1,5 +1,6 @@
-//! Repeats the steps of a command while the server is full or away.
+//! Repeats the steps of a command while the server is full, away or in its recovery delay.
 
+use std::cell::Cell;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use serde_json::json;
 
 use crate::context::connect::Target;
 use crate::context::outage::OUTAGE_MAX;
+use crate::context::recovery::outwait_pausing;
 use crate::output::exit::Failure;
 use crate::output::report::{Reporter, Weight};
 
@@ -25,10 +27,11 @@ pub(crate) struct Admission<'a> {
 }
 
 impl Admission<'_> {
-    /// Makes the library report an outage after the operation timeout, so that [`Admission::repeat`] decides whether the
-    /// wait continues. Only a timeout that the user gave also shortens the retries of denied requests.
+    /// Makes the library report a recovery delay at once, and an outage after the operation timeout, so that
+    /// [`Admission::repeat`] decides whether the wait continues. Only a timeout that the user gave also shortens the retries of
+    /// denied requests.
     pub(crate) fn limit_outages(&self, settings: Settings) -> Settings {
-        let settings = settings.outage_limit(self.target.op_timeout);
+        let settings = settings.outage_limit(self.target.op_timeout).reporting_recovery();
         let is_strict = self.target.is_timeout_given && !self.waits_through_outages;
         if is_strict { settings } else { settings.outlasting_denials() }
     }
@@ -54,10 +57,21 @@ impl Admission<'_> {
         pause: impl AsyncFn(Duration) -> Result<(), Failure>,
     ) -> Result<T, Failure> {
         let (began, before) = (SystemClock.now(), *waited);
+        let waited = Cell::from_mut(waited);
+        let pause = async |time: Duration| {
+            pause(time).await?;
+            waited.set(before + SystemClock.now().since(began));
+            Ok::<_, Failure>(())
+        };
+        let delayed = async |time: Duration| {
+            self.note_response();
+            pause(time).await
+        };
         let mut retry = Retry::of_connection(Duration::MAX);
         loop {
             let tried = SystemClock.now();
-            let result = step(*waited).await;
+            let step = async || step(waited.get()).await;
+            let result = outwait_pausing(self.reporter, Some(self.name), step, &delayed).await;
             let now = SystemClock.now();
             let left = self.wait.saturating_sub(before + now.since(began));
             let failure = match result {
@@ -82,7 +96,6 @@ impl Admission<'_> {
                 self.reporter.say(weight, "warning", fields, line);
             }
             pause(next.since(now).min(left)).await?;
-            *waited = before + SystemClock.now().since(began);
         }
     }
 

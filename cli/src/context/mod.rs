@@ -11,6 +11,7 @@ pub(crate) mod in_job;
 pub(crate) mod job_env;
 pub(crate) mod marks;
 pub(crate) mod outage;
+pub(crate) mod recovery;
 pub(crate) mod registry;
 pub(crate) mod step_log;
 pub(crate) mod step_spool;

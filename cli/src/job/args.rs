@@ -37,11 +37,11 @@ pub(crate) enum OnRevoke {
 
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// Fail at once if the lease is held
+    /// Fail at once if the lease is held. A store's recovery delay is still waited out
     #[arg(short = 'n', long, aliases = ["nonblock", "nb"], conflicts_with = "wait", help_heading = "Waiting")]
     pub(crate) no_wait: bool,
 
-    /// Give up after this time; 0 means --no-wait [default: no limit]
+    /// Give up after this time, but not during a recovery delay; 0 means --no-wait [default: no limit]
     #[arg(short = 'w', long, visible_alias = "timeout", value_name = "DURATION", value_parser = parse, allow_hyphen_values = true, help_heading = "Waiting")]
     pub(crate) wait: Option<Duration>,
 

@@ -17,6 +17,7 @@
 //! What can go wrong, and where it is handled:
 //! * Watchdog or guardian cannot start: the lease is released, the command never started (70).
 //! * The store does not answer: 69 within the operation timeout, unless the run waits through outages (`wrapper::admit`).
+//! * The store is in its recovery delay: the run waits, also with `-n` (`context::recovery`).
 //! * The lease is lost: the tree is dead before the deadline (`wrapper::supervise`); 76 whatever the
 //!   command's own code is.
 //! * The guardian hangs: the wrapper stops the command in time (76). Somebody kills it: so too, and that is a failure (70).

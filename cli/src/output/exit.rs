@@ -85,7 +85,7 @@ pub(crate) const TABLE: [Row; 12] = [
         exit: Exit::Busy,
         code: 75,
         name: "busy",
-        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. From `revoke`, a holder refused or did not release in time. From `reset-periods`, the job is running.",
+        meaning: "The lease is busy, and --no-wait was given or the wait timed out. The command was not started. -E sets another code; flock's default is 1. A store's recovery delay never gives this code, because leasehold waits until it is over. From `revoke`, a holder refused or did not release in time. From `reset-periods`, the job is running.",
         advice: "Retry later, or wait longer. `leasehold inspect NAME` shows what is in the way, and the command that removes it.",
     },
     Row {

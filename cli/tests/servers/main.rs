@@ -24,6 +24,7 @@ mod passing_errors;
 mod quorum;
 mod reading;
 mod record_cli;
+mod recovery;
 mod redis_urls;
 mod round_trips;
 mod scans;

@@ -28,6 +28,7 @@ use serde_json::{Value, json};
 
 use crate::context::config::Store;
 use crate::context::connect::{Patience, Target, block_on, open};
+use crate::context::recovery::outwait;
 use crate::output::duration::{parse_positive, show};
 use crate::output::excerpt::shortened;
 use crate::output::exit::{Ending, Exit, Failure};
@@ -190,7 +191,7 @@ impl Examination {
         }
         // Where the ttl in question is none of this store's, the nearest one shows the round trips all the same.
         let probe_ttl = ttl.clamp(profile.ttl_min, profile.ttl_max);
-        match Trips::measure(client, watchdog, probe_ttl).await {
+        match outwait(async || Trips::measure(client, watchdog, probe_ttl).await).await {
             Ok(trips) => {
                 self.findings.extend(trips.judge(ttl));
                 self.trips = Some(trips);

@@ -17,6 +17,7 @@ pub(crate) use args::MigrateArgs;
 
 use crate::context::connect::{Target, block_on};
 use crate::context::outage::briefly;
+use crate::context::recovery::outwait;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::format::Output;
 use crate::output::progress::with_progress;
@@ -168,8 +169,11 @@ async fn go(
     let give_up = (!args.auto).then(|| context.now() + args.wait);
     let mut view = View::new();
     loop {
-        let moved = with_progress(context, "taking the next step", migration.step(goal)).await;
-        let waiting = match moved {
+        let step = async || match with_progress(context, "taking the next step", migration.step(goal)).await {
+            Err(MigrationError::Store(e)) if e.recovers_in().is_some() => Err(e),
+            moved => Ok(moved),
+        };
+        let waiting = match outwait(step).await? {
             Ok(Moved::Done) => break,
             Ok(Moved::To(stage)) if until.contains(&stage) => break,
             // Nobody is granted a name before the next step. A picture would take time: all names are counted for it.

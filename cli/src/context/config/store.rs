@@ -135,6 +135,11 @@ impl Store {
     pub(crate) fn existing(self) -> Self {
         Store { url: with_default(self.url, "schema", "refuse"), ..self }
     }
+
+    /// The same store without its recovery delay, for new random names: no forgotten lease can have them.
+    pub(crate) fn for_scratch_names(self) -> Self {
+        Store { url: with_default(self.url, "recovery_delay", "0"), ..self }
+    }
 }
 
 /// Sets a parameter, if the store knows it and the URL does not have it.

@@ -1,4 +1,4 @@
-//! The steps before the command, repeated while the server is full or away.
+//! The steps before the command, repeated while the server is full, away or in its recovery delay.
 
 use std::time::Duration;
 
