@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::backend::{Forgetful, Incarnation};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, Facets, Inspection,
     LeaseBackend, LeaseName, Order, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore,
@@ -143,6 +144,7 @@ impl LeaseBackend for PostgresBackend {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.refuse(request)?;
+        self.store.recheck_replication(request.store_ttl);
         let attempt = self.store.attempt(request).await;
         attempt.inspect_err(|e| self.store.conn.pace.failed(e)).map_err(|e| e.with_name(&request.name))
     }
@@ -183,6 +185,7 @@ impl LeaseBackend for PostgresBackend {
         facets.audit = Some(self);
         facets.convert = (self.store.config.mode == Mode::Rows).then_some(self);
         facets.fenced = Some(self);
+        facets.forgetful = self.store.config.recovery_delay.then_some(self);
         facets.examine = Some(self);
         facets.grants_permits = self.store.has_modes();
         facets.member = Some(self);
@@ -196,5 +199,11 @@ impl LeaseBackend for PostgresBackend {
 
     async fn close(&self) {
         self.store.close().await;
+    }
+}
+
+impl Forgetful for PostgresBackend {
+    fn incarnation(&self, _name: &LeaseName) -> Option<Arc<Incarnation>> {
+        self.store.conn.identity.as_ref()?.latest()
     }
 }

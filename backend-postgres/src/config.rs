@@ -43,6 +43,9 @@ pub struct PostgresConfig {
     /// Timeout of one request; an acquire is also limited to its ttl. Keep it no longer than the client's
     /// operation timeout, so that the server refuses an abandoned attempt that arrives late. Default 2 s.
     pub op_timeout: Duration,
+    /// Whether nothing is granted for one TTL after the server may have lost grants, as in a failover to an asynchronous
+    /// standby. Turn it off only if every write is fenced. Default: on.
+    pub recovery_delay: bool,
     /// Whether the connection is encrypted, and what is checked. Default: [`SslMode::VerifyFull`], and
     /// on this machine [`SslMode::Prefer`], or a stricter `PGSSLMODE`.
     pub ssl_mode: Option<SslMode>,
@@ -205,6 +208,7 @@ impl PostgresConfig {
         "connections",
         "connect_timeout",
         "op_timeout",
+        "recovery_delay",
         "password_file",
         "target_session_attrs",
         "sslmode",
@@ -230,6 +234,7 @@ impl PostgresConfig {
             connections: None,
             connect_timeout: Self::CONNECT_TIMEOUT,
             op_timeout: Self::OP_TIMEOUT,
+            recovery_delay: true,
             ssl_mode: None,
             tls: TlsConfig::default(),
             system_roots: false,
@@ -343,7 +348,7 @@ impl Host {
     }
 
     /// Whether nothing between leaves this machine.
-    fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         match self {
             Host::Unix { .. } => true,
             Host::Tcp { host, .. } => {
@@ -367,6 +372,7 @@ impl fmt::Debug for PostgresConfig {
             .field("connections", &self.connections_max())
             .field("connect_timeout", &self.connect_timeout)
             .field("op_timeout", &self.op_timeout)
+            .field("recovery_delay", &self.recovery_delay)
             .field("ssl_mode", &self.ssl_mode)
             .field("tls", &self.tls)
             .field("system_roots", &self.system_roots)
@@ -431,6 +437,7 @@ mod tests {
             &[("connections", "1001")],
             &[("op_timeout", "1ms")],
             &[("target_session_attrs", "standby")],
+            &[("recovery_delay", "30s")],
             &[("sslmode", "yes")],
             &[("mode", "advisory"), ("pooler", "transaction")],
             &[("sslmode", "disable"), ("tls_ca", "ca.pem")],

@@ -307,6 +307,16 @@ impl Store {
         }
     }
 
+    /// Takes a new survey if one is due for a caller that acquires for `ttl`. It uses a login of its own, so that no call waits.
+    pub(crate) fn recheck_replication(&self, ttl: Duration) {
+        if self.conn.identity.as_ref().is_some_and(|identity| identity.claim_recheck(ttl)) {
+            let conn = Arc::clone(&self.conn);
+            self.context
+                .io()
+                .spawn(async move { drop(Session::open("acquire", &conn, Purpose::Calls).await) });
+        }
+    }
+
     pub(crate) fn all_pools(&self) -> Vec<Arc<Pool>> {
         self.calls.all().into_iter().chain([&self.renewals, &self.sessions.free].map(Arc::clone)).collect()
     }

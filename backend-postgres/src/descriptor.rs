@@ -36,6 +36,7 @@ const EXPLAINED: &[Parameter] = &[
     Parameter::public("pooler", "`none`, `session`, `transaction`", "`none`", "the mode of the connection pooler; in row mode, an undeclared pooler is treated as `transaction`"),
     Parameter::public("connections", "1 to 1000", "`8`; `64`", "size of the connection pool; with `mode=advisory`, the maximum number of leases held at once"),
     Parameter::public("connect_timeout", "`5s`, `250ms`, or seconds", "`4s`", "timeout of one connection attempt"),
+    Parameter::public("recovery_delay", "`1`, `0`", "`1`", "whether nothing is granted for one TTL after the server may have lost grants; turn it off only if every write is fenced"),
     Parameter::public("target_session_attrs", "`read-write`, `primary`", "`read-write`", "the only supported value: among several hosts, the primary is used"),
     Parameter::public("sslmode", "`disable`, `prefer`, `require`, `verify-ca`, `verify-full`", "`verify-full`; `prefer` on this machine", "whether the connection is encrypted, and what is verified"),
     Parameter::public("sslrootcert", Parameter::PEM, "", "alias of `tls_ca`").path(),

@@ -8,7 +8,10 @@ use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{BackendError, Diagnosis, Examine, Finding, Severity, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::error::{Does, strange};
+use crate::conn::login::Purpose;
+use crate::conn::session::Session;
+use crate::conn::survey::{Survey, survey_sql};
+use crate::error::{Does, native, strange};
 use crate::lease::record::get;
 use crate::{Pooler, schema};
 
@@ -16,22 +19,30 @@ const OP: &str = "examine";
 const SETTINGS: &str = include_str!("sql/examine.sql");
 
 /// All diagnoses that this backend can report.
-pub const DIAGNOSES: &[&Diagnosis] =
-    &[&NO_FSYNC, &LATE_STANDBY, &FEW_CONNECTIONS, &POOLED, &NO_HISTORY, &NO_CLEAN_UP];
+pub const DIAGNOSES: &[&Diagnosis] = &[
+    &NO_FSYNC,
+    &LATE_STANDBY,
+    &FEW_CONNECTIONS,
+    &POOLED,
+    &NO_HISTORY,
+    &NO_CLEAN_UP,
+    &NO_DELAY,
+    &NO_TIMELINE,
+];
 
 const NO_FSYNC: Diagnosis = Diagnosis::new(
     "LH301",
     Severity::Warning,
     "The server does not flush writes to disk: a crash of the machine loses grants and may corrupt the \
-     whole database.",
+     whole database. Every restart therefore calls for the recovery delay.",
     "Set fsync = on.",
 );
 const LATE_STANDBY: Diagnosis = Diagnosis::new(
     "LH302",
     Severity::Note,
-    "The server replicates asynchronously to its standbys: a failover may lose the last grants, and the \
-     new primary then grants those names to other clients.",
-    "Name one in synchronous_standby_names; or let the resource compare tokens.",
+    "Commits do not wait for every standby, so a failover may lose the last grants. Their holders then lose \
+     their leases, and the recovery delay stops new grants for one TTL.",
+    "To avoid both, have synchronous_standby_names require every standby.",
 );
 const FEW_CONNECTIONS: Diagnosis = Diagnosis::new(
     "LH303",
@@ -58,12 +69,25 @@ const NO_CLEAN_UP: Diagnosis = Diagnosis::new(
     "Leases work, but this role cannot remove the unused records of semaphores, shared locks and periodic jobs.",
     "Grant it DELETE on the table fence.",
 );
+const NO_DELAY: Diagnosis = Diagnosis::new(
+    "LH308",
+    Severity::Warning,
+    "The recovery delay is off: if a failover or a crash loses the last grants, their names are granted again \
+     while the first holders still work.",
+    "Remove recovery_delay from the store URL, unless every write is fenced.",
+);
+const NO_TIMELINE: Diagnosis = Diagnosis::new(
+    "LH310",
+    Severity::Note,
+    "This role cannot read the server's timeline, so a restart counts as a failover, and stops new grants for one TTL.",
+    "Grant it EXECUTE on pg_current_wal_lsn and pg_walfile_name, if the server supports them.",
+);
 
 /// What the server tells.
 #[derive(Clone, Copy, Debug)]
 struct Settings {
     fsync: bool,
-    waits_for_standby: bool,
+    waits_for_standbys: bool,
     standbys: i64,
     sessions: i64,
     sessions_max: i64,
@@ -77,15 +101,21 @@ impl Examine for PostgresBackend {
         let rows = store.call(OP, Does::Read, || sqlx::query(SETTINGS)).await?;
         let answered = SystemTime::now();
         let row = rows.first().ok_or_else(|| strange(OP, Does::Read))?;
+        let survey = self.survey().await?;
         let settings = Settings {
-            fsync: get(OP, row, "fsync")?,
-            waits_for_standby: get(OP, row, "waits_for_standby")?,
+            fsync: survey.survives_restart(),
+            waits_for_standbys: survey.waits_for_all_standbys(),
             standbys: get(OP, row, "standbys")?,
             sessions: get(OP, row, "sessions")?,
             sessions_max: get(OP, row, "sessions_max")?,
         };
         let server_us: i64 = get(OP, row, "server_us")?;
         let mut found = judge(settings);
+        if !store.config.recovery_delay {
+            found.push(NO_DELAY.found("recovery_delay=0"));
+        } else if !survey.tells_failover_from_restart() {
+            found.push(NO_TIMELINE.found("pg_walfile_name(pg_current_wal_lsn()) fails"));
+        }
         if store.config.pooler == Pooler::Transaction {
             found.push(POOLED.found(if store.found_pooler { "a pooler was found and is used as with pooler=transaction; in session mode, pooler=session is faster" } else { "pooler=transaction" }));
         }
@@ -105,15 +135,26 @@ impl Examine for PostgresBackend {
     }
 }
 
+impl PostgresBackend {
+    async fn survey(&self) -> Result<Survey, BackendError> {
+        let (store, text) = (&self.store, survey_sql(&self.store.config.namespace));
+        let ask = async |session: &mut Session| session.run_text(OP, Does::Read, text).await;
+        let rows = store.with_session(store.new_call(OP), Does::Read, Purpose::Calls, ask).await?;
+        Survey::read(rows.first().ok_or_else(|| strange(OP, Does::Read))?)
+            .map_err(|e| native(OP, Does::Read, e))
+    }
+}
+
 fn judge(settings: Settings) -> Vec<Finding> {
-    let Settings { fsync, waits_for_standby, standbys, sessions, sessions_max } = settings;
+    let Settings { fsync, waits_for_standbys, standbys, sessions, sessions_max } = settings;
     let mut found = Vec::new();
     if !fsync {
         found.push(NO_FSYNC.found("fsync is off"));
     }
-    if standbys > 0 && !waits_for_standby {
+    if standbys > 0 && !waits_for_standbys {
         found.push(
-            LATE_STANDBY.found(format!("{standbys} connected, and synchronous_standby_names is empty")),
+            LATE_STANDBY
+                .found(format!("{standbys} connected, and a commit can return before each has flushed it")),
         );
     }
     if sessions * 10 >= sessions_max * 9 {
@@ -129,12 +170,12 @@ mod tests {
     #[test]
     fn each_trouble_has_its_id() {
         let good =
-            Settings { fsync: true, waits_for_standby: false, standbys: 0, sessions: 10, sessions_max: 100 };
+            Settings { fsync: true, waits_for_standbys: false, standbys: 0, sessions: 10, sessions_max: 100 };
         let ids = |seen| judge(seen).iter().map(|finding| finding.diagnosis.id).collect::<Vec<_>>();
         assert_eq!(ids(good), [""; 0]);
         assert_eq!(ids(Settings { fsync: false, ..good }), ["LH301"]);
         assert_eq!(ids(Settings { standbys: 1, ..good }), ["LH302"]);
-        assert_eq!(ids(Settings { standbys: 1, waits_for_standby: true, ..good }), [""; 0]);
+        assert_eq!(ids(Settings { standbys: 1, waits_for_standbys: true, ..good }), [""; 0]);
         assert_eq!(ids(Settings { sessions: 95, ..good }), ["LH303"]);
     }
 }

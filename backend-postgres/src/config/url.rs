@@ -86,6 +86,7 @@ impl PostgresConfig {
     /// | `connections` | 1 to 1000 | `8`, with `mode=advisory` `64` |
     /// | `connect_timeout` | `5s`, `250ms`, or seconds, as in libpq | `4s` |
     /// | `op_timeout` | `5s`, `250ms`, or milliseconds | `2s` |
+    /// | `recovery_delay` | `1`, `0` | `1` |
     /// | `password_file` | a file whose first line is the password | |
     /// | `target_session_attrs` | `read-write`, `primary` | `read-write` |
     /// | `sslmode` | `disable`, `prefer`, `require`, `verify-ca`, `verify-full` | `verify-full`; `prefer` on this machine |
@@ -156,6 +157,7 @@ impl PostgresConfig {
             "connections" => self.connections = Some(param.number("a number from 1 to 1000")?),
             "connect_timeout" => self.connect_timeout = seconds(param)?,
             "op_timeout" => self.op_timeout = param.time()?,
+            "recovery_delay" => self.recovery_delay = param.flag()?,
             "password_file" => self.password = Some(param.password_file()?),
             // Leases are kept on the primary only: the other values of libpq would be a mistake.
             "target_session_attrs" => {

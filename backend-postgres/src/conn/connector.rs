@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::PostgresConfig;
 use crate::conn::abandoned::Abandoned;
+use crate::conn::identity::Identity;
 use crate::conn::settings::begin;
 use crate::error::ERRORS;
 use crate::statements::Statements;
@@ -25,6 +26,8 @@ pub(crate) struct Connector {
     pub(crate) pace: Pace,
     /// How a transaction begins behind a pooler.
     pub(crate) begin: Arc<str>,
+    /// None if the recovery delay is off.
+    pub(crate) identity: Option<Arc<Identity>>,
     /// Which of the hosts was the primary last.
     pub(super) primary: AtomicUsize,
     pub(crate) abandoned: Abandoned,
@@ -41,6 +44,7 @@ impl Connector {
             clock: ServerClock::default(),
             pace: Pace::new(context.clone(), config.op_timeout),
             begin: begin(&config).into(),
+            identity: Identity::new(&config, &context),
             primary: AtomicUsize::new(0),
             abandoned: Abandoned::default(),
             in_use: watch::Sender::new(()),

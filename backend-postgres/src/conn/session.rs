@@ -9,13 +9,14 @@ use std::sync::Arc;
 
 use futures_util::FutureExt as _;
 use leasehold_core::fork::Opened;
-use leasehold_core::{BackendError, unique_u64};
+use leasehold_core::{BackendError, BootTime, unique_u64};
 use sqlx::postgres::{PgConnection, PgListener, PgRow};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 
 use crate::conn::abandoned::{Abandoned, InFlight, Process};
 use crate::conn::connector::{Connector, InUse};
 use crate::conn::hosts::first_primary;
+use crate::conn::identity::Identity;
 use crate::conn::login::{Purpose, log_in};
 use crate::conn::server::Server;
 use crate::conn::settings::set_up;
@@ -37,6 +38,9 @@ pub(crate) struct Session {
     pooler: Pooler,
     /// What each transaction is told first, where a pooler stands between.
     begin: Arc<str>,
+    /// What learns of a new server behind a pooler.
+    identity: Option<Arc<Identity>>,
+    is_local: bool,
 }
 
 /// Says goodbye when it is dropped. The server logs a TLS connection that just ends as an error.
@@ -114,18 +118,22 @@ impl Session {
         let connected = log_in(conn, host, purpose, &mark, |options| async move { options.connect().await });
         let inner = Some(connected.await.map_err(|e| connecting(op, is_encrypted, e))?);
         let mut connection = Connection { inner, _in_use: in_use, _advisory };
-        let mut text = greeting(conn);
+        let identity = conn.identity.clone().filter(|_| purpose != Purpose::Renewals);
+        let greeting = Greeting::new(conn, host, identity.as_deref());
+        let mut text = greeting.text();
         if conn.is_new() && purpose != Purpose::Renewals {
             text = format!("{text}; {}", conn.statements.look_sql());
         }
         let rows = connection.fetch_all(AssertSqlSafe(text)).await.map_err(|e| native(op, Does::Read, e))?;
         let mut session = Session {
             connection,
-            process: judge(op, conn, &rows, &mark)?.process,
-            found: rows.into_iter().nth(1),
+            process: greeting.judge(op, &rows, &mark)?.process,
+            found: rows.into_iter().nth(greeting.rows()),
             abandoned: conn.abandoned.clone(),
             pooler: config.pooler,
             begin: Arc::clone(&conn.begin),
+            identity,
+            is_local: host.is_local(),
         };
         session.reap(op, conn).await.map_err(|failure| failure.error)?;
         Ok(session)
@@ -163,11 +171,13 @@ impl Session {
     pub(crate) async fn prove_primary(
         op: &'static str,
         conn: &Connector,
+        host: &Host,
         listener: &mut PgListener,
         mark: &str,
     ) -> Result<Process, BackendError> {
-        let rows = listener.fetch_all(AssertSqlSafe(greeting(conn))).await;
-        Ok(judge(op, conn, &rows.map_err(|e| native(op, Does::Read, e))?, mark)?.process)
+        let greeting = Greeting::new(conn, host, conn.identity.as_deref());
+        let rows = listener.fetch_all(AssertSqlSafe(greeting.text())).await;
+        Ok(greeting.judge(op, &rows.map_err(|e| native(op, Does::Read, e))?, mark)?.process)
     }
 
     /// Runs one statement: one round trip, or four behind a pooler.
@@ -182,7 +192,10 @@ impl Session {
             match self.pooler {
                 Pooler::None | Pooler::Session => self.connection.fetch_all(query).await,
                 Pooler::Transaction => {
-                    self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?;
+                    match &self.identity {
+                        Some(identity) => identity.begin(&mut self.connection, self.is_local).await?,
+                        None => drop(self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?),
+                    }
                     let rows = self.connection.fetch_all(query.persistent(false)).await?;
                     self.connection.execute("COMMIT").await?;
                     Ok(rows)
@@ -265,17 +278,40 @@ impl Session {
     }
 }
 
-/// The first message of a connection. It answers the row of `sql/session.sql`.
-fn greeting(conn: &Connector) -> String {
-    format!("{} {}", set_up(&conn.config), conn.statements.session.with(&[]))
+/// The first message of a connection.
+struct Greeting<'a> {
+    conn: &'a Connector,
+    identity: Option<&'a Identity>,
+    is_local: bool,
+    asked: BootTime,
 }
 
-/// Refuses a server that cannot keep leases, by what it answered on this session.
-fn judge(op: &'static str, conn: &Connector, rows: &[PgRow], mark: &str) -> Result<Server, BackendError> {
-    let server = Server::read(op, rows.first().ok_or_else(|| strange(op, Does::Read))?)?;
-    server.judge(op, conn.config.pooler, mark)?;
-    conn.clock.learn(server.server_us, conn.now());
-    Ok(server)
+impl<'a> Greeting<'a> {
+    fn new(conn: &'a Connector, host: &Host, identity: Option<&'a Identity>) -> Self {
+        Greeting { conn, identity, is_local: host.is_local(), asked: conn.now() }
+    }
+
+    /// It answers the row of `sql/session.sql`, and that of a survey.
+    fn text(&self) -> String {
+        let survey = self.identity.map_or_else(String::new, |identity| format!("; {}", identity.survey));
+        format!("{} {}{survey}", set_up(&self.conn.config), self.conn.statements.session.with(&[]))
+    }
+
+    fn rows(&self) -> usize {
+        1 + usize::from(self.identity.is_some())
+    }
+
+    /// Refuses a server that cannot keep leases, by what it answered on this session.
+    fn judge(&self, op: &'static str, rows: &[PgRow], mark: &str) -> Result<Server, BackendError> {
+        let row = |at: usize| rows.get(at).ok_or_else(|| strange(op, Does::Read));
+        let server = Server::read(op, row(0)?)?;
+        server.judge(op, self.conn.config.pooler, mark)?;
+        self.conn.clock.learn(server.server_us, self.conn.now());
+        if let Some(identity) = self.identity {
+            identity.learn(row(1)?, self.is_local, self.asked).map_err(|e| native(op, Does::Read, e))?;
+        }
+        Ok(server)
+    }
 }
 
 leasehold_backend_common::debug_one_field!(Session, pooler = pooler);

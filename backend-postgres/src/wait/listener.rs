@@ -204,7 +204,7 @@ async fn listen_at(store: &Store, host: &Host) -> Result<(PgListener, PgPool, Pr
     });
     let (mut listener, pool) = connected.await.map_err(|e| connecting(OP, false, e))?;
     listener.eager_reconnect(false);
-    let process = Session::prove_primary(OP, &store.conn, &mut listener, &mark).await?;
+    let process = Session::prove_primary(OP, &store.conn, host, &mut listener, &mark).await?;
     listener.listen(&store.channel).await.map_err(|e| native(OP, Does::Read, e))?;
     Ok((listener, pool, process))
 }

@@ -82,6 +82,8 @@ async fn records_stay_while_their_name_is_in_use_in_the_other_mode() -> Result<(
         let mut config = config(server.addr());
         be_patient(&mut config, mode);
         config.user = "app".to_owned();
+        // Its note would be among the records that are counted.
+        config.recovery_delay = false;
         PostgresBackend::connect(config, watchdog.context()).await.expect("connect")
     };
     for (used, collects) in [(Mode::Rows, Mode::Advisory), (Mode::Advisory, Mode::Rows)] {

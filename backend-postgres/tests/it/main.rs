@@ -20,6 +20,7 @@ mod observe;
 mod priority;
 mod queue;
 mod reacquire;
+mod recovery;
 mod schema_changes;
 mod secrets;
 mod shared_database;

@@ -87,8 +87,8 @@ async fn locks_end_with_a_failover_and_their_names_wait() {
     assert!(matches!(release(&rival, &next).await, Released::Released));
 }
 
-/// B62: a standby that lags has not heard of the last grants. The name is granted again while its holder still believes, as the
-/// documentation says; the larger token tells them apart.
+/// B62: a standby that lags has not heard of the last grants. Without a client's recovery delay, the name is granted again while
+/// its holder still believes; the larger token tells them apart.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a set-up of its own: `cargo xtask test setups`"]
 async fn a_grant_that_a_lagging_standby_missed_has_a_smaller_token() {
