@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::launch::{check_port, poll_ready, spawn_logged};
 use crate::redis::StartError;
-use crate::{Port, Proc, Scratch};
+use crate::{Port, Proc, Scratch, eventually};
 
 /// The environment variable with the directory of MySQL's programs. Without it, tests use Debian's MariaDB.
 pub const MYSQL: &str = "LEASEHOLD_TEST_MYSQL";
@@ -78,6 +78,64 @@ impl MysqlServer {
         arguments.push(format!("--socket={}", dir.join("socket").display()));
         let proc = launch(&program, &arguments, &dir, &port)?;
         Ok(MysqlServer { proc, dir, port, program, arguments })
+    }
+
+    /// A primary with a binary log, and its asynchronous replica, which is read-only.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_pair() -> Result<(Self, Self), StartError> {
+        let start = |id: u32| {
+            let own = [format!("--server-id={id}"), "--log-bin=log".into(), "--sync-binlog=1".into()];
+            Self::start(&own)
+        };
+        let (primary, replica) = (start(1)?, start(2)?);
+        replica.sql("SET GLOBAL read_only = 1");
+        replica.follow(&primary);
+        Ok((primary, replica))
+    }
+
+    /// Replicates from the start of the binary log of `primary`, and waits until it has caught up.
+    ///
+    /// # Panics
+    /// If that fails.
+    pub fn follow(&self, primary: &Self) {
+        let (source, prefix) = match std::env::var_os(MYSQL) {
+            Some(_) => ("REPLICATION SOURCE", "SOURCE"),
+            None => ("MASTER", "MASTER"),
+        };
+        let port = primary.addr().port();
+        self.sql(&format!(
+            "CHANGE {source} TO {prefix}_HOST = '127.0.0.1', {prefix}_PORT = {port}, {prefix}_USER = 'root'; START REPLICA"
+        ));
+        self.catch_up(primary);
+    }
+
+    /// Waits until this replica has applied everything that `primary` has committed so far.
+    ///
+    /// # Panics
+    /// If it does not.
+    pub fn catch_up(&self, primary: &Self) {
+        let logs = primary.sql("SHOW BINARY LOGS");
+        let last: Vec<&str> = logs.lines().last().expect("a binary log").split('\t').collect();
+        let wait = format!("SELECT MASTER_POS_WAIT('{}', {}, 1) >= 0", last[0], last[1]);
+        eventually(START_WITHIN, "the replica catches up", || (self.sql(&wait) == "1").then_some(()));
+    }
+
+    /// Makes this replica lag: it receives nothing more from its primary.
+    ///
+    /// # Panics
+    /// If that fails.
+    pub fn stop_receiving(&self) {
+        self.sql("STOP REPLICA IO_THREAD");
+    }
+
+    /// Makes this replica a primary. It loses what it has not yet applied.
+    ///
+    /// # Panics
+    /// If that fails.
+    pub fn promote(&self) {
+        self.sql("STOP REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0");
     }
 
     /// Kills the server. Its data stays.
