@@ -56,6 +56,8 @@ pub struct MysqlConfig {
     pub connect_timeout: Duration,
     /// The timeout of one request.
     pub op_timeout: Duration,
+    /// Whether nothing is granted for one TTL after the server may have lost grants. Default: yes.
+    pub recovery_delay: bool,
 }
 
 impl MysqlConfig {
@@ -73,6 +75,7 @@ impl MysqlConfig {
         "connections",
         "connect_timeout",
         "op_timeout",
+        "recovery_delay",
         "password_file",
         "sslmode",
         "tls_ca",
@@ -97,6 +100,7 @@ impl MysqlConfig {
             connections: 10,
             connect_timeout: Self::CONNECT_TIMEOUT,
             op_timeout: Self::OP_TIMEOUT,
+            recovery_delay: true,
         }
     }
 
@@ -121,16 +125,19 @@ impl MysqlConfig {
         options
     }
 
-    pub(crate) fn effective_ssl_mode(&self) -> SslMode {
-        let is_local = self.socket.is_some()
+    pub(crate) fn is_local(&self) -> bool {
+        self.socket.is_some()
             || self.host == "localhost"
-            || self.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+            || self.host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
+    }
+
+    pub(crate) fn effective_ssl_mode(&self) -> SslMode {
         match self.ssl_mode {
             Some(SslMode::Disable) => SslMode::Disable,
             // Nobody names a CA in order to have it ignored.
             _ if self.tls.ca.is_some() => SslMode::VerifyFull,
             Some(mode) => mode,
-            None if is_local => SslMode::Prefer,
+            None if self.is_local() => SslMode::Prefer,
             None => SslMode::VerifyFull,
         }
     }

@@ -36,6 +36,7 @@ const EXPLAINED: &[Parameter] = &[
     Parameter::public("socket", "a path", "", "a Unix socket to use instead of the host").path(),
     Parameter::public("connections", "1 to 1000", "`10`", "size of the connection pool for calls; renewals can use as many again"),
     Parameter::public("connect_timeout", "`5s`, `250ms`, seconds below 100, or milliseconds", "`2s`", "timeout of one connection attempt"),
+    Parameter::public("recovery_delay", Parameter::FLAG, "`1`", "grants nothing for one TTL after the server may have lost grants; turn it off only if every write is fenced"),
     Parameter::public("sslmode", "`disable`, `prefer`, `require`, `verify-full`", "`verify-full`; `prefer` on this machine", "whether the connection is encrypted, and whether the server is verified"),
     Parameter::public("tls_ca", Parameter::PEM, "", "CA certificates that verify the server, besides the system's").path(),
 ];

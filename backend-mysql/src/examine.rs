@@ -5,13 +5,14 @@ use leasehold_record::StoreError;
 use sqlx::MySqlConnection;
 
 use crate::error::of_statement;
+use crate::identity::unflushed;
 use crate::show::{value_if_offered, variables};
 
 /// Commits are acknowledged before they are on disk.
 pub const NOT_FLUSHED: Diagnosis = Diagnosis::new(
     "LH701",
     Severity::Warning,
-    "The server acknowledges a commit before it is on disk, so a crash can lose a grant whose holder is still working.",
+    "The server acknowledges a commit before it is on disk, so a crash can lose the last grants, fenced values and finished periods. Each restart therefore starts the recovery delay.",
     "Set innodb_flush_log_at_trx_commit = 1, and sync_binlog = 1 if the binary log is on.",
 );
 
@@ -43,11 +44,11 @@ pub const FEW_CONNECTIONS: Diagnosis = Diagnosis::new(
 pub const ASYNCHRONOUS: Diagnosis = Diagnosis::new(
     "LH705",
     Severity::Note,
-    "The server does not wait for its replicas before it shows a commit, so a failover can lose a grant whose holder is still working.",
-    "Use semisynchronous replication with the wait point AFTER_SYNC, or have the resource check tokens.",
+    "The server does not wait for its replicas before it shows a commit, so a failover can lose the last fenced values and finished periods. The recovery delay waits for the grants that it loses.",
+    "Use semisynchronous replication with the wait point AFTER_SYNC if those must survive a failover.",
 );
 
-/// The server accepts writes, and also applies those of another server.
+/// The server accepts writes, and also applies those of another server. The login has found that it may be a primary.
 pub const WRITABLE_REPLICA: Diagnosis = Diagnosis::new(
     "LH706",
     Severity::Warning,
@@ -63,6 +64,14 @@ pub const CACHED_LOGIN: Diagnosis = Diagnosis::new(
     "Enable TLS on the server, and write sslmode=require or verify-full instead of sslmode=disable or useSSL=false.",
 );
 
+/// The client grants at once after a restart or a failover.
+pub const NO_RECOVERY_DELAY: Diagnosis = Diagnosis::new(
+    "LH708",
+    Severity::Warning,
+    "The recovery delay is off, so after a crash or a failover this client can be granted a name whose holder is still working.",
+    "Remove recovery_delay=0 from the store URL, or have the resource check the token of every write.",
+);
+
 /// All diagnoses of this store.
 pub const DIAGNOSES: &[&Diagnosis] = &[
     &NOT_FLUSHED,
@@ -72,6 +81,7 @@ pub const DIAGNOSES: &[&Diagnosis] = &[
     &ASYNCHRONOUS,
     &WRITABLE_REPLICA,
     &CACHED_LOGIN,
+    &NO_RECOVERY_DELAY,
 ];
 
 const SETTINGS: &str = "SHOW GLOBAL VARIABLES WHERE Variable_name IN \
@@ -93,11 +103,7 @@ pub(crate) async fn settings(
     let found =
         |diagnosis: &'static Diagnosis, name: &str| diagnosis.found(format!("{name} is {}", value(name)));
     let mut findings = Vec::new();
-    if matches!(value("innodb_flush_log_at_trx_commit"), "0" | "2") {
-        findings.push(found(&NOT_FLUSHED, "innodb_flush_log_at_trx_commit"));
-    } else if value("log_bin") == "ON" && value("sync_binlog") != "1" {
-        findings.push(found(&NOT_FLUSHED, "sync_binlog"));
-    }
+    findings.extend(unflushed(&variables).map(|setting| found(&NOT_FLUSHED, setting)));
     if value("max_allowed_packet").parse().is_ok_and(|bytes: u64| bytes < 2 << 20) {
         findings.push(found(&SMALL_PACKETS, "max_allowed_packet"));
     }

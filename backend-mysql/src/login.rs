@@ -7,14 +7,16 @@ use leasehold_backend_common::Pace;
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::room::Guest;
 use leasehold_core::ErrorKind;
-use leasehold_record::StoreError;
+use leasehold_record::{StoreError, note};
 use sqlx::mysql::{MySqlConnectOptions, MySqlRow, MySqlSslMode};
 use sqlx::{AssertSqlSafe, ConnectOptions, Either, MySqlConnection};
 
 use crate::config::{MysqlConfig, SslMode};
 use crate::error::{number, of_login, of_statement, read_only};
+use crate::identity::{Identity, identity_sql};
+use crate::replica::{IS_REPLICA, is_replica, writable_replica};
 use crate::room::is_crowded;
-use crate::show::{by_name, variables};
+use crate::show::{by_name, value_if_offered, variables};
 use crate::table::Table;
 
 /// Whatever the server's defaults are, each statement commits by itself and sees only committed rows. It stops waiting
@@ -27,8 +29,10 @@ fn session(config: &MysqlConfig) -> String {
          SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
          SHOW GLOBAL VARIABLES WHERE Variable_name IN ('read_only', 'innodb_read_only', 'max_allowed_packet', \
          'wsrep_on', 'group_replication_group_name', 'group_replication_single_primary_mode', \
-         'group_replication_consistency', 'max_connections', 'log_bin'); \
-         SHOW GLOBAL STATUS LIKE 'Threads_connected'"
+         'group_replication_consistency', 'max_connections', 'log_bin', 'sync_binlog', \
+         'innodb_flush_log_at_trx_commit', 'server_uuid', 'server_id', 'hostname', 'port'); \
+         SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Slave_running', 'Slaves_connected', \
+         'group_replication_primary_member', 'Gr_total_messages_sent_count')"
     )
 }
 
@@ -56,9 +60,13 @@ pub(crate) async fn log_in_asking(
     let opening = Call::within(pace, config.connect_timeout).handshake(options.connect());
     let mut connection = opening.await.ok_or_else(late)?.map_err(of_login)?;
     let limit = config.connect_timeout.max(config.op_timeout);
+    let asked = pace.context().now();
     let setting_up = Call::within(pace, limit).handshake(set_up(&mut connection, config, question));
-    let (shown, mut answer) = setting_up.await.ok_or_else(late)??;
-    let shown = by_name(&shown)?;
+    let mut results = setting_up.await.ok_or_else(late)??.into_iter();
+    let read = asked..pace.context().now();
+    let shown = by_name(&results.by_ref().take(SESSION_STATEMENTS).flatten().collect::<Vec<_>>())?;
+    let (marked, mut noted, mut answer) =
+        (results.next().unwrap_or_default(), results.next(), results.next().unwrap_or_default());
     if has_several_writers(&shown) {
         let message = "the server belongs to a cluster with several primaries (Galera, or multi-primary Group Replication), \
                        whose reads can be stale: use a server with a single primary, or another store";
@@ -69,34 +77,54 @@ pub(crate) async fn log_in_asking(
         return Err(read_only());
     }
     if may_read_before_backlog(&shown) {
-        answer.clear();
+        (noted, answer) = (None, Vec::new());
         let setting = variables(&mut connection, WAIT_FOR_BACKLOG);
         Call::within(pace, limit).handshake(setting).await.ok_or_else(late)??;
+    }
+    let identity =
+        marked.first().map(|row| Identity::new(config, &shown, row, noted.as_deref(), read)).transpose()?;
+    // A server that already is the store may replicate other databases.
+    if identity.as_ref().is_some_and(|identity| !note::names(&identity.incarnation)) {
+        let is_replica = match is_replica(&shown) {
+            Some(is_replica) => is_replica,
+            // Without the delay nobody writes the note, so each login would take this round trip.
+            None if !config.recovery_delay => false,
+            None => {
+                let asking =
+                    Call::within(pace, limit).handshake(value_if_offered(&mut connection, IS_REPLICA));
+                asking.await.ok_or_else(late)??.is_some_and(|answer| answer == "1")
+            }
+        };
+        if is_replica {
+            return Err(writable_replica());
+        }
     }
     let packet_bytes_max =
         shown.get("max_allowed_packet").and_then(|value| value.parse().ok()).unwrap_or(usize::MAX);
     let mut table = Table::new(connection, config, packet_bytes_max, is_crowded(&shown, Guest::New));
     table.has_binlog = shown.get("log_bin").is_some_and(|value| value == "ON");
+    table.identity = identity.filter(|_| config.recovery_delay);
     Ok((table, answer))
 }
 
-/// Returns the rows of [`session`], and those of `question`.
+/// Returns the rows of each statement of [`session`], [`identity_sql`] and `question`. Only the session's must succeed.
 async fn set_up(
     connection: &mut MySqlConnection,
     config: &MysqlConfig,
     question: Option<&str>,
-) -> Result<(Vec<MySqlRow>, Vec<MySqlRow>), StoreError> {
-    let sql = question.map_or_else(|| session(config), |question| format!("{}; {question}", session(config)));
+) -> Result<Vec<Vec<MySqlRow>>, StoreError> {
+    let sql = format!("{}; {}", session(config), identity_sql(config));
+    let sql = question.map_or_else(|| sql.clone(), |question| format!("{sql}; {question}"));
     let mut results = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_many(connection);
-    let (mut shown, mut answer, mut finished) = (Vec::new(), Vec::new(), 0);
+    let (mut finished, mut rows) = (Vec::new(), Vec::new());
     loop {
-        let is_set_up = finished >= SESSION_STATEMENTS;
         match results.try_next().await {
-            Ok(Some(Either::Left(_))) => finished += 1,
-            Ok(Some(Either::Right(row))) if is_set_up => answer.push(row),
-            Ok(Some(Either::Right(row))) => shown.push(row),
-            Ok(None) => return Ok((shown, answer)),
-            Err(error) if is_set_up && number(&error).is_some() => return Ok((shown, Vec::new())),
+            Ok(Some(Either::Left(_))) => finished.push(std::mem::take(&mut rows)),
+            Ok(Some(Either::Right(row))) => rows.push(row),
+            Ok(None) => return Ok(finished),
+            Err(error) if finished.len() >= SESSION_STATEMENTS && number(&error).is_some() => {
+                return Ok(finished);
+            }
             Err(error) => return Err(of_statement(error)),
         }
     }
@@ -159,10 +187,7 @@ fn options(config: &MysqlConfig) -> MySqlConnectOptions {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn shown(variables: &[(&str, &str)]) -> HashMap<String, String> {
-        variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
-    }
+    use crate::show::shown;
 
     #[test]
     fn a_switch_is_read_as_a_word_or_a_number() {

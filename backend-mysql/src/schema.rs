@@ -37,6 +37,14 @@ impl Default for Namespace {
     }
 }
 
+/// A value of one of the table's binary columns.
+pub(crate) fn literal(bytes: impl AsRef<[u8]>) -> String {
+    let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
+    let digits: Vec<u8> =
+        bytes.as_ref().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
+    ["X'", str::from_utf8(&digits).expect("hexadecimal digits"), "'"].concat()
+}
+
 /// The statement that creates the table in the current database.
 pub fn schema_sql(namespace: &Namespace) -> String {
     // Binary, because text collations ignore case or trailing spaces.

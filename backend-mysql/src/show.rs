@@ -39,3 +39,8 @@ pub(crate) async fn value_if_offered(
 pub(crate) fn text(row: &MySqlRow, at: usize) -> Result<String, sqlx::Error> {
     row.try_get_unchecked::<Option<String>, _>(at).map(Option::unwrap_or_default)
 }
+
+#[cfg(test)]
+pub(crate) fn shown(variables: &[(&str, &str)]) -> HashMap<String, String> {
+    variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+}

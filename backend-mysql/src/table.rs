@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::TryStreamExt;
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_backend_common::room::Guest;
+use leasehold_core::backend::Incarnation;
 use leasehold_core::{ErrorKind, Finding};
 use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
 use sqlx::mysql::MySqlRow;
@@ -15,12 +16,14 @@ use sqlx::{AssertSqlSafe, Connection, Either, FromRow, MySqlConnection};
 
 use crate::config::MysqlConfig;
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
+use crate::examine::NO_RECOVERY_DELAY;
+use crate::identity::{Identity, MARK, NOW_US};
 use crate::room::{SHOW_LOAD, is_crowded, load};
-use crate::schema::{Namespace, fits, schema_sql};
+use crate::schema::{Namespace, fits, literal, schema_sql};
 use crate::show::{text, variables};
 
-/// The server's time, whether it is read-only, and a record unless none was found.
-type Row = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);
+/// The server's time, whether it is read-only, whether it has changed since the login, and a record unless none was found.
+type Row = (i64, i64, i64, Option<Vec<u8>>, Option<Vec<u8>>, Option<Vec<u8>>);
 
 pub(crate) struct Table {
     connection: MySqlConnection,
@@ -30,6 +33,9 @@ pub(crate) struct Table {
     is_crowded: bool,
     may_be_unencrypted: bool,
     pub(crate) has_binlog: bool,
+    /// `None` without the recovery delay.
+    pub(crate) identity: Option<Identity>,
+    wants_recovery_delay: bool,
     /// The binlog is known to include the table, so a commit becomes visible only after its flush.
     is_logged: bool,
 }
@@ -43,13 +49,6 @@ const TEXT_MAX: usize = 256 << 10;
 /// A larger body goes through a user variable. MariaDB logs a statement's text beside its rows, which would double the binlog.
 const INLINE_MAX: usize = 4 << 10;
 
-fn literal(bytes: impl AsRef<[u8]>) -> String {
-    let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
-    let digits: Vec<u8> =
-        bytes.as_ref().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect();
-    ["X'", str::from_utf8(&digits).expect("hexadecimal digits"), "'"].concat()
-}
-
 fn is_conflict(error: &sqlx::Error) -> bool {
     number(error).is_some_and(|number| CONFLICTS.contains(&number))
 }
@@ -57,13 +56,18 @@ fn is_conflict(error: &sqlx::Error) -> bool {
 /// One reading per key, from the rows of [`Table::select_sql`].
 fn readings(rows: Vec<Row>, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
     let now_us = match rows.first() {
-        Some(&(now_us, 0, ..)) => u64::try_from(now_us)?,
+        Some(&(now_us, 0, 0, ..)) => u64::try_from(now_us)?,
+        // This ends the connection, and the next login identifies the server.
+        Some(&(_, 0, ..)) => {
+            let message = "the server or its durability has changed since this connection's login: try again";
+            return Err(StoreError::refused(ErrorKind::Unavailable, message));
+        }
         Some(_) => return Err(read_only()),
         None => return Err(StoreError::unknown(ErrorKind::Other, "the server did not return its time")),
     };
     let found: HashMap<_, _> = rows
         .into_iter()
-        .filter_map(|(_, _, name, version, body)| {
+        .filter_map(|(_, _, _, name, version, body)| {
             Some((name?, (String::from_utf8_lossy(&version?).into_owned(), body?)))
         })
         .collect();
@@ -86,6 +90,8 @@ impl Table {
             is_crowded,
             may_be_unencrypted,
             has_binlog: false,
+            identity: None,
+            wants_recovery_delay: config.recovery_delay,
             is_logged: false,
         }
     }
@@ -151,11 +157,17 @@ impl Table {
     }
 
     fn select_sql(&self, keys: &[String]) -> String {
+        // Behind a proxy, a connection can outlive its server. An acquire both begins and ends with a read.
+        let has_changed = self
+            .identity
+            .as_ref()
+            .map_or_else(|| "0".to_owned(), |it| format!("{MARK} <> {}", literal(&it.mark)));
         // Every read checks `read_only`, because a failover or a proxy can turn the primary into a replica.
         format!(
-            "SELECT TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6)), \
+            "SELECT {NOW_US}, \
              CAST(CONCAT(@@global.read_only, @@global.innodb_read_only) NOT IN ('00', 'OFF0', 'OFFOFF') AS SIGNED), \
-             r.name, r.version, r.body FROM (SELECT 1) one LEFT JOIN `{}` r ON r.name IN ({})",
+             CAST(one.has_changed AS SIGNED), r.name, r.version, r.body \
+             FROM (SELECT {has_changed} AS has_changed) one LEFT JOIN `{}` r ON r.name IN ({})",
             self.name,
             keys.iter().map(literal).collect::<Vec<_>>().join(", ")
         )
@@ -342,6 +354,12 @@ impl RecordStore for Table {
         if self.may_be_unencrypted {
             findings.extend(crate::examine::login(&mut self.connection).await?);
         }
+        if self.identity.is_none() {
+            findings.push(NO_RECOVERY_DELAY.found(match self.wants_recovery_delay {
+                true => "the server does not show when it started",
+                false => "recovery_delay is 0",
+            }));
+        }
         findings.extend(offset);
         Ok(findings)
     }
@@ -349,6 +367,10 @@ impl RecordStore for Table {
     async fn free_connections(&mut self) -> Result<Option<u64>, StoreError> {
         let load = load(&variables(&mut self.connection, SHOW_LOAD).await?);
         Ok(load.map(|(used, most)| u64::try_from(most - used).unwrap_or(0)))
+    }
+
+    fn incarnation(&self) -> Option<&Incarnation> {
+        self.identity.as_ref().map(|identity| &identity.incarnation)
     }
 
     fn is_crowded(&self) -> bool {

@@ -101,6 +101,7 @@ impl MysqlConfig {
                 "connections" => config.connections = param.number("a number from 1 to 1000")?,
                 "connect_timeout" => config.connect_timeout = seconds(param)?,
                 "op_timeout" => config.op_timeout = param.time()?,
+                "recovery_delay" => config.recovery_delay = param.flag()?,
                 "password_file" => config.password = Some(param.password_file()?),
                 "tls_ca" | "tls_cert" | "tls_key" => config.tls.set(param)?,
                 _ => modes.extend(ssl_mode(param, &url.params)?),
@@ -222,6 +223,14 @@ mod tests {
             let config = parse("db", &format!("{name}=1")).expect(name);
             assert_eq!(format!("{config:?}"), plain, "{name}");
         }
+    }
+
+    #[test]
+    fn the_recovery_delay_is_on_unless_it_is_turned_off() {
+        for (query, is_on) in [("", true), ("recovery_delay=0", false), ("recovery_delay=no", false)] {
+            assert_eq!(parse("db", query).expect(query).recovery_delay, is_on, "{query}");
+        }
+        parse("db", "recovery_delay=30s").expect_err("not a switch");
     }
 
     #[test]

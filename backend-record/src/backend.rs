@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::backend::{Forgetful, Incarnation};
 use leasehold_core::{
     Absence, AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind,
     Facets, Grant, Inspection, LeaseBackend, LeaseName, Mode, Observe, Profile, ReleaseRequest, Released,
@@ -167,6 +168,7 @@ impl LeaseBackend for RecordBackend {
         facets.observe = Some(self);
         facets.convert = Some(self);
         facets.pause = Some(client);
+        facets.forgetful = client.pool.server.get().is_some().then_some(self);
         facets.waiters = client.options.has_queue.then_some(client);
         if client.options.can_list {
             facets.admin = Some(client);
@@ -194,6 +196,12 @@ impl Drop for Closing<'_> {
     fn drop(&mut self) {
         self.0.watch.stop();
         drop(self.0.pool.close());
+    }
+}
+
+impl Forgetful for RecordBackend {
+    fn incarnation(&self, _: &LeaseName) -> Option<Arc<Incarnation>> {
+        self.0.pool.server.get()
     }
 }
 

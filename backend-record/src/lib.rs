@@ -26,6 +26,7 @@ mod last_grants;
 mod lease;
 mod line;
 mod mailbox;
+pub mod note;
 mod observe;
 mod options;
 mod pause;

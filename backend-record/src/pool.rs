@@ -13,6 +13,7 @@ use futures_util::future::{BoxFuture, Either, join_all, maybe_done, poll_immedia
 use leasehold_backend_common::Pace;
 use leasehold_backend_common::call::Call;
 use leasehold_backend_common::turns::{Priority, Turn, Turns};
+use leasehold_core::backend::LatestIncarnation;
 use leasehold_core::{BackendContext, BootTime, ErrorKind};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
@@ -66,6 +67,7 @@ pub(crate) struct Pool {
     context: BackendContext,
     options: Options,
     pub(crate) finisher: Finisher,
+    pub(crate) server: LatestIncarnation,
     /// By [`Lane`].
     turns: [Arc<Turns>; 2],
     /// By [`Lane`].
@@ -160,6 +162,7 @@ impl Pool {
         Arc::new(Pool {
             connect,
             finisher: Finisher::new(options, &context),
+            server: LatestIncarnation::default(),
             paces: [(); 2].map(|()| Pace::new(context.clone(), options.op_timeout)),
             context,
             options: options.clone(),
@@ -317,6 +320,7 @@ impl Pool {
                 }
                 return Err(self.timed_out(deadline));
             };
+            self.note_server(&connection);
             may_repeat &= was_idle;
             if result.as_ref().is_err_and(StoreError::ends_connection) {
                 self.doubt_idle();
@@ -344,6 +348,19 @@ impl Pool {
             return Err(StoreError::throttled(message, None));
         }
         Ok(())
+    }
+
+    fn note_server(&self, connection: &Connection) {
+        let Some(seen) = connection.incarnation() else { return };
+        // It saves a copy for each request.
+        let is_known = self.server.get().is_some_and(|latest| {
+            seen.read.start < latest.read.start
+                || (&seen.read, &seen.process, &seen.lineage)
+                    == (&latest.read, &latest.process, &latest.lineage)
+        });
+        if !is_known {
+            self.server.set(seen.clone());
+        }
     }
 
     fn note_answer(&self, lane: Lane, does: Does, refusal: Option<&StoreError>) {

@@ -4,6 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use futures_util::stream::BoxStream;
+use leasehold_core::backend::Incarnation;
 use leasehold_core::{ErrorKind, Finding, LeaseName, async_trait};
 
 use crate::error::StoreError;
@@ -46,6 +47,7 @@ pub enum Change {
 /// | `replace_many`, with `Options::keys_per_write` | two requests for a batch of renewals |
 /// | `write_then_read` | two requests for an acquire |
 /// | `read_durably`, with `Options::has_early_visibility` | safety in a crash, if reads can return a write before its flush |
+/// | `incarnation` | the recovery delay, if a restart or a failover can lose acknowledged writes |
 /// | `is_crowded`; `is_overcrowded`, with `Options::has_connection_limit` | waiters that leave connections to others |
 /// | `watch`, with `Options::can_watch` | notifications instead of polling |
 /// | `handshake` | checks of the server when a client connects |
@@ -222,6 +224,16 @@ pub trait RecordStore: Send + 'static {
     /// Any failure.
     async fn free_connections(&mut self) -> Result<Option<u64>, StoreError> {
         Ok(None)
+    }
+
+    /// The server that has answered this connection's last request. Implement it if a restart or a failover can lose acknowledged
+    /// writes: clients then grant nothing for one TTL after such an event. The first connection decides whether the store has that
+    /// delay.
+    ///
+    /// Read the identity at the login, unless a connection can outlive its server. A new client saves a round trip if the login also
+    /// reads the [note](crate::note).
+    fn incarnation(&self) -> Option<&Incarnation> {
+        None
     }
 
     /// Whether the server was near its connection limit when this connection was opened. A client that holds no lease then

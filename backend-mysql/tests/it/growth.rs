@@ -1,6 +1,7 @@
 //! What keys write to the binlog, and what single-use names leave in the table.
 
 use leasehold_core::{Error, LeaseClient};
+use leasehold_record::note;
 
 use super::*;
 
@@ -36,7 +37,8 @@ async fn a_client_removes_names_limits_and_keys_by_itself() -> Result<(), Error>
     client.lock("user").limit(2).run(async |_| ()).await?;
     let mail = client.lock("mail").once_for("k").forget_after(Duration::from_millis(1));
     mail.run(async |_| Ok::<_, Error>(())).await?;
-    let is_empty = || SERVER.sql("SELECT name FROM growth_records") == "meta";
-    eventually(Duration::from_secs(30), "only the floor is left", || is_empty().then_some(()));
+    let is_empty =
+        || SERVER.sql("SELECT name FROM growth_records ORDER BY name") == format!("meta\n{}", note::key());
+    eventually(Duration::from_secs(30), "only the floor and the note are left", || is_empty().then_some(()));
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Setup mistakes, privileges, TLS and `doctor`, on real servers.
 
 mod growth;
+mod recovery;
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -1,15 +1,14 @@
-//! Replication and failover, on two real servers behind one address.
+//! Replication and failover, on two real servers behind one address. The recovery delay is off; `it/recovery.rs` tests it.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use leasehold_conformance::fixtures::{join_queue, until};
-use leasehold_core::{Error, Lease, LeaseBackend, LeaseClient, Lock, RenewError, Watchdog};
+use leasehold_core::{Error, Lease, LeaseClient, Lock, RenewError, Watchdog};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
 use leasehold_record::RecordBackend;
-use leasehold_testkit::eventually;
-use leasehold_testkit::mysql::{MYSQL, MysqlServer};
+use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::proxy::{Framing, Proxy};
 
 static WATCHDOG: LazyLock<Watchdog> = LazyLock::new(|| Watchdog::start().expect("a watchdog"));
@@ -27,28 +26,11 @@ struct Pair {
 impl Pair {
     /// Both servers have the table, and the address leads to the primary.
     fn start() -> Self {
-        let start = |options: [&str; 2]| MysqlServer::start(&options.map(String::from)).expect("a server");
-        let primary = start(["--server-id=1", "--log-bin=log"]);
-        let replica = start(["--server-id=2", "--read-only"]);
-        let (source, prefix) = match std::env::var_os(MYSQL) {
-            Some(_) => ("REPLICATION SOURCE", "SOURCE"),
-            None => ("MASTER", "MASTER"),
-        };
-        let port = primary.addr().port();
-        replica.sql(&format!(
-            "CHANGE {source} TO {prefix}_HOST = '127.0.0.1', {prefix}_PORT = {port}, {prefix}_USER = 'root'; START REPLICA"
-        ));
+        let (primary, replica) = MysqlServer::start_pair().expect("servers");
         primary.sql(&schema_sql(&Namespace::default()));
+        replica.catch_up(&primary);
         let address = Proxy::start(primary.addr(), Framing::Reads).expect("a proxy");
-        let pair = Pair { primary, replica, address };
-        pair.until_replicated("SHOW TABLES");
-        pair
-    }
-
-    fn until_replicated(&self, query: &str) {
-        let rows = self.primary.sql(query);
-        assert!(!rows.is_empty(), "{query}");
-        eventually(WITHIN, query, || (self.replica.sql(query) == rows).then_some(()));
+        Pair { primary, replica, address }
     }
 
     /// The address then leads to the replica, which is still read-only.
@@ -57,16 +39,13 @@ impl Pair {
         assert!(self.primary.proc().kill());
         self.address.cut();
     }
-
-    fn promote(&self) {
-        self.replica.sql("STOP REPLICA; SET GLOBAL read_only = 0");
-    }
 }
 
 async fn connect(address: SocketAddr) -> RecordBackend {
     let mut config = MysqlConfig::new("127.0.0.1", "app", "root");
     (config.port, config.ssl_mode) = (address.port(), Some(SslMode::Disable));
     (config.connect_timeout, config.op_timeout) = (Duration::from_secs(20), Duration::from_secs(20));
+    config.recovery_delay = false;
     leasehold_mysql::connect(config, WATCHDOG.context()).await.expect("connected")
 }
 
@@ -98,13 +77,13 @@ async fn a_holder_and_its_standby_survive_a_failover() {
     let (token, waiting) = (held.token(), job(&second));
     let acquire = |observer| async move { waiting.acquire_observed(observer).await };
     let standby = join_queue(&**first.backend(), held.name(), 1, acquire).await;
-    pair.until_replicated("SELECT HEX(version) FROM leasehold_records WHERE name = 'lease/job'");
+    pair.replica.catch_up(&pair.primary);
 
     pair.crash();
     // `root` could write to the replica.
     let early = held.renew().await;
     assert!(matches!(early, Err(RenewError::Backend(_))), "{early:?}");
-    pair.promote();
+    pair.replica.promote();
     renewed(&held).await.expect("the new primary has the grant");
     let newcomer = client(pair.address.addr()).await;
     let refused = job(&newcomer).try_acquire().await;
@@ -122,12 +101,12 @@ async fn a_holder_and_its_standby_survive_a_failover() {
 #[tokio::test]
 async fn a_grant_that_a_failover_loses_is_fenced_by_the_next_token() {
     let pair = Pair::start();
-    pair.replica.sql("STOP REPLICA");
+    pair.replica.stop_receiving();
     let first = client(pair.address.addr()).await;
     let lost = job(&first).acquire().await.expect("free");
 
     pair.crash();
-    pair.promote();
+    pair.replica.promote();
     let second = client(pair.address.addr()).await;
     let next = job(&second).try_acquire().await.expect("the new primary lacks the grant");
     assert!(lost.check().is_ok(), "the holders overlap");
@@ -136,20 +115,4 @@ async fn a_grant_that_a_failover_loses_is_fenced_by_the_next_token() {
     let outcome = renewed(&lost).await;
     assert!(matches!(outcome, Err(RenewError::Over(_))), "{outcome:?}");
     renewed(&next).await.expect("the former holder has changed nothing");
-}
-
-async fn is_reported(backend: &RecordBackend) -> bool {
-    let findings = backend.facets().examine.expect("offered").examine().await.expect("examined");
-    findings.iter().any(|finding| finding.diagnosis.id == "LH706")
-}
-
-#[tokio::test]
-async fn doctor_warns_about_a_writable_replica_until_it_is_promoted() {
-    let pair = Pair::start();
-    pair.replica.sql("SET GLOBAL read_only = 0");
-    let (primary, replica) = (connect(pair.primary.addr()).await, connect(pair.replica.addr()).await);
-    assert!(!is_reported(&primary).await);
-    assert!(is_reported(&replica).await);
-    pair.promote();
-    assert!(!is_reported(&replica).await);
 }

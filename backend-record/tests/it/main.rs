@@ -9,6 +9,7 @@ mod joint;
 mod keys;
 mod link;
 mod readers;
+mod recovery;
 mod standby;
 #[path = "../support/mod.rs"]
 mod support;

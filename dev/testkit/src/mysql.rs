@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::launch::{check_port, poll_ready, spawn_logged};
 use crate::redis::StartError;
@@ -24,6 +24,11 @@ fn program(of_mysql: &str, of_mariadb: &str) -> PathBuf {
     std::env::var_os(MYSQL).map_or_else(|| of_mariadb.into(), |bin| Path::new(&bin).join(of_mysql))
 }
 
+/// What statements call a replica's primary, and the prefix of their options.
+fn words_for_source() -> (&'static str, &'static str) {
+    if std::env::var_os(MYSQL).is_some() { ("REPLICATION SOURCE", "SOURCE") } else { ("MASTER", "MASTER") }
+}
+
 /// A server with an empty database `app`. It ends on drop.
 #[derive(Debug)]
 pub struct MysqlServer {
@@ -33,6 +38,7 @@ pub struct MysqlServer {
     port: Port,
     program: PathBuf,
     arguments: Vec<String>,
+    ready_at: Instant,
 }
 
 impl MysqlServer {
@@ -77,7 +83,7 @@ impl MysqlServer {
         arguments.push(format!("--port={}", port.number()));
         arguments.push(format!("--socket={}", dir.join("socket").display()));
         let proc = launch(&program, &arguments, &dir, &port)?;
-        Ok(MysqlServer { proc, dir, port, program, arguments })
+        Ok(MysqlServer { proc, dir, port, program, arguments, ready_at: Instant::now() })
     }
 
     /// A primary with a binary log, and its asynchronous replica, which is read-only.
@@ -100,10 +106,7 @@ impl MysqlServer {
     /// # Panics
     /// If that fails.
     pub fn follow(&self, primary: &Self) {
-        let (source, prefix) = match std::env::var_os(MYSQL) {
-            Some(_) => ("REPLICATION SOURCE", "SOURCE"),
-            None => ("MASTER", "MASTER"),
-        };
+        let (source, prefix) = words_for_source();
         let port = primary.addr().port();
         self.sql(&format!(
             "CHANGE {source} TO {prefix}_HOST = '127.0.0.1', {prefix}_PORT = {port}, {prefix}_USER = 'root'; START REPLICA"
@@ -118,7 +121,7 @@ impl MysqlServer {
     pub fn catch_up(&self, primary: &Self) {
         let logs = primary.sql("SHOW BINARY LOGS");
         let last: Vec<&str> = logs.lines().last().expect("a binary log").split('\t').collect();
-        let wait = format!("SELECT MASTER_POS_WAIT('{}', {}, 1) >= 0", last[0], last[1]);
+        let wait = format!("SELECT {}_POS_WAIT('{}', {}, 1) >= 0", words_for_source().1, last[0], last[1]);
         eventually(START_WITHIN, "the replica catches up", || (self.sql(&wait) == "1").then_some(()));
     }
 
@@ -152,7 +155,10 @@ impl MysqlServer {
     /// # Errors
     /// [`StartError`].
     pub fn start_again(&mut self) -> Result<(), StartError> {
+        // Clients tell processes apart by the second of their start.
+        std::thread::sleep(Duration::from_secs(1).saturating_sub(self.ready_at.elapsed()));
         self.proc = launch(&self.program, &self.arguments, &self.dir, &self.port)?;
+        self.ready_at = Instant::now();
         Ok(())
     }
 
