@@ -10,13 +10,11 @@
 use std::time::Duration;
 
 use leasehold_backend_common::validate;
-use leasehold_core::backend::Sweep;
 use leasehold_core::{
-    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, RecordKind, Released,
-    Token, async_trait,
+    BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
+    async_trait,
 };
 
-use crate::SCHEME;
 use crate::backend::PostgresBackend;
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;
@@ -24,7 +22,8 @@ use crate::error::{Does, ERRORS, bad_floor, last_epoch, strange};
 use crate::lease::calls::{keep_micros, raised};
 use crate::lease::record::{Look, get};
 use crate::lease::upkeep::{KEPT_FOR, collect_all};
-use crate::statements::{Literal, in_schema};
+use crate::statements::{Literal, Statement, in_schema};
+use crate::{Mode, SCHEME};
 
 /// Waits for every statement that writes leases and began before; blocks those that come meanwhile. First the table that
 /// users' transactions write to: the other one is not blocked while it is waited for.
@@ -78,21 +77,18 @@ impl LeaseAdmin for PostgresBackend {
         const OP: &str = "force_release";
         validate::force_release(SCHEME, request)?;
         let store = &self.store;
-        let query = || {
-            let query = store.statements.force_release.query().bind(request.name.as_str().to_owned());
-            let query = query.bind(request.token.as_i64()).bind(keep_micros(request.keep_for));
-            let by = request.needs_note.then(|| text(&request.by));
-            let query = query.bind(store.channel.clone()).bind(by).bind(text(&request.reason));
-            query.bind(request.fingerprint.is_some())
-        };
-        let answer = store.call(OP, Does::Write, query).await;
-        let rows = answer.map_err(|e| e.with_name(&request.name))?;
-        if get::<i64>(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "ended")? > 0 {
+        if self.force_by(&store.statements.force_release, request).await? {
             store.evict(store.new_call(OP).continued(), &request.name, None).await;
             return Ok(Released::Released);
         }
         let mut looks = store.look(OP, &[&request.name]).await.map_err(|e| e.with_name(&request.name))?;
         let look = looks.pop().ok_or_else(|| strange(OP, Does::Read))??;
+        if look.is_elsewhere && self.force_by(&store.statements.force_elsewhere, request).await? {
+            if store.config.mode == Mode::Rows {
+                store.end_session(store.new_call(OP).continued(), &request.name, None).await;
+            }
+            return Ok(Released::Released);
+        }
         let row = look.row.as_ref().filter(|row| row.token == request.token);
         let group = row.filter(|row| row.has_kept_place || !row.readers.is_empty());
         let meant = group.and_then(|group| match &request.fingerprint {
@@ -156,15 +152,9 @@ impl LeaseAdmin for PostgresBackend {
         Ok(Some(get::<i64>(OP, row, "names")?.unsigned_abs()))
     }
 
-    /// Needs `DELETE` on the table `fence`, which the roles of earlier releases lack. Removes nothing while the
-    /// name's lock or semaphore is in use in the other [mode](crate::Mode).
+    /// Needs `DELETE` on the table `fence`, which the roles of earlier releases lack.
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         const OP: &str = "forget_fenced";
-        // The caller has seen the lock free in its own mode, after it read the mark. The same order suffices here.
-        let lock = RecordKind::of(name).and_then(|kind| RecordKind::lock_of(name, kind.removal()));
-        if self.is_used_elsewhere(lock.as_ref().unwrap_or(name)).await? {
-            return Ok(false);
-        }
         let store = &self.store;
         let text = store.statements.fence_forget.with(&[Literal::Name(name), Literal::Token(mark)]);
         let run = async |session: &mut Session| {
@@ -198,6 +188,21 @@ impl LeaseAdmin for PostgresBackend {
 }
 
 impl PostgresBackend {
+    /// Runs `force_release.sql` on one of the tables, and returns whether it has ended a grant.
+    async fn force_by(&self, statement: &Statement, request: &ForceRelease) -> Result<bool, BackendError> {
+        const OP: &str = "force_release";
+        let store = &self.store;
+        let query = || {
+            let query = statement.query().bind(request.name.as_str().to_owned());
+            let query = query.bind(request.token.as_i64()).bind(keep_micros(request.keep_for));
+            let by = request.needs_note.then(|| text(&request.by));
+            let query = query.bind(store.channel.clone()).bind(by).bind(text(&request.reason));
+            query.bind(request.fingerprint.is_some())
+        };
+        let rows = store.call(OP, Does::Write, query).await.map_err(|e| e.with_name(&request.name))?;
+        get::<i64>(OP, rows.first().ok_or_else(|| strange(OP, Does::Write))?, "ended").map(|ended| ended > 0)
+    }
+
     /// Runs a statement that raises the floor, in one transaction with the lock that waits for all others. Where somebody's
     /// transaction stands in the way, it is tried again until the time of the call is over.
     pub(crate) async fn behind_barrier(

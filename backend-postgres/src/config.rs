@@ -82,7 +82,7 @@ pub enum Host {
     },
 }
 
-/// How leases are stored.
+/// How leases are stored. The modes exclude each other in one namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Mode {

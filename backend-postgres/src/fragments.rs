@@ -17,6 +17,28 @@ const FRAGMENTS: &[(&str, &str)] = &[
         "l.name IS NOT NULL AS present, coalesce(l.expires_at > clock_timestamp(), false) AS live, {row l}",
     ),
     ("{row l}", include_str!("sql/row.sql").trim_ascii_end()),
+    // What both tables have.
+    (
+        "{columns l}",
+        "l.name, l.format, l.owner, l.token, l.info, l.expires_at, l.acquired_at, l.queue, \
+         l.revoked_owner, l.revoked_by, l.revoked_reason",
+    ),
+    // The name in advisory mode. A transaction of a user's shows only in the lock.
+    (
+        "{advisory}",
+        "SELECT o.token, o.expires_at > clock_timestamp() OR o.format <> 1 \
+         OR NOT pg_try_advisory_xact_lock_shared(o.tableoid::int, o.id) AS is_taken FROM leasehold.locks AS o WHERE o.name = $1",
+    ),
+    ("{claim}", include_str!("sql/claim.sql").trim_ascii_end()),
+    // Of a row that was locked: no advisory grant has claimed it since the statement's snapshot.
+    (
+        "{is_unclaimed l}",
+        "(l.expires_at <> {claim_mark} OR l.token = (SELECT k.token FROM leasehold.leases AS k WHERE k.name = $1))",
+    ),
+    // It is not 'epoch', so the short statements leave such a row to `acquire.sql`.
+    ("{claim_mark}", "timestamptz '1970-01-02 00:00+00'"),
+    // Writes nothing. It locks the table `locks` before `leases`, as the barrier of `admin.rs` does.
+    ("{in_order}", "in_order AS (UPDATE leasehold.locks SET pid = pid WHERE false)"),
     (
         "{is_next l}",
         "coalesce(right(l.queue[1], 8) = {ticket} OR {now_ms}::text > ALL (l.queue) \

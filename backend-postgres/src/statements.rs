@@ -121,14 +121,16 @@ macro_rules! statements {
                         #[cfg(leasehold_mutants)]
                         let text = &planted;
                         let mut text = expand(name, text);
-                        let is_of_locks = match mode {
-                            Mode::Rows => name == "other_mode",
-                            Mode::Advisory => SHARED.contains(&name),
+                        let (own, other) = match mode {
+                            Mode::Rows => ("leasehold.leases", "leasehold.locks"),
+                            Mode::Advisory => ("leasehold.locks", "leasehold.leases"),
                         };
-                        if is_of_locks {
-                            text = text.replace("leasehold.leases", "leasehold.locks");
+                        if SHARED.contains(&name) {
+                            text = text.replace("leasehold.leases", own);
+                        } else if name == "force_elsewhere" {
+                            text = text.replace("leasehold.leases", other);
                         }
-                        Statement::new(&text, &namespace)
+                        Statement::new(&text.replace("{other_table}", other), &namespace)
                     }))
                 };
                 Statements { $($name: lazy(stringify!($name), include_str!($file)),)+ }
@@ -179,6 +181,7 @@ statements! {
     fence_names = "sql/fence_names.sql",
     fence_purge = "sql/fence_purge.sql",
     fence_put = "sql/fence_put.sql",
+    force_elsewhere = "sql/force_release.sql",
     force_readers = "sql/release_reader.sql",
     force_release = "sql/force_release.sql",
     found = "sql/found.sql",
@@ -208,7 +211,6 @@ statements! {
     lock_time = "sql/lock_time.sql",
     look = "sql/look.sql",
     note = "sql/note.sql",
-    other_mode = "sql/other_mode.sql",
     raise_epoch = "sql/raise_epoch.sql",
     raise_floor = "sql/raise_floor.sql",
     raise_floor_while = "sql/raise_floor_while.sql",
@@ -242,15 +244,8 @@ mod tests {
         let namespace = Namespace::new("other_1").expect("legal");
         let Statements { acquire, session, .. } = Statements::new(&namespace, Mode::Rows);
         let locks = Statements::new(&namespace, Mode::Advisory);
-        for of_locks in [
-            &locks.look,
-            &locks.renew,
-            &locks.release,
-            &locks.join,
-            &locks.highest,
-            &locks.raise_floor_while,
-            &locks.lock_acquire,
-        ] {
+        for of_locks in [&locks.renew, &locks.release, &locks.join, &locks.highest, &locks.raise_floor_while]
+        {
             assert!(
                 of_locks.0.contains("\"other_1\".locks") && !of_locks.0.contains(".leases"),
                 "{}",

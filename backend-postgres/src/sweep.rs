@@ -1,11 +1,9 @@
 //! The pages of the clean-up.
 
 use leasehold_core::backend::{Sweep, SweepPage, SweepRequest};
-use leasehold_core::{BackendError, LeaseName, Page, Semaphore, async_trait};
+use leasehold_core::{BackendError, LeaseName, Page, async_trait};
 
 use crate::backend::PostgresBackend;
-use crate::error::{Does, strange};
-use crate::lease::record::get;
 use crate::lease::upkeep::{KEPT_FOR, collect_window};
 
 #[async_trait]
@@ -19,21 +17,5 @@ impl Sweep for PostgresBackend {
     async fn reserved_names(&self, cursor: &str) -> Result<SweepPage<Vec<LeaseName>>, BackendError> {
         let keys = self.marked_after(cursor.max(LeaseName::RESERVED).to_owned()).await?;
         Ok(SweepPage::of_sorted(keys, Page::LIMIT_MAX))
-    }
-
-    async fn is_used_elsewhere(&self, name: &LeaseName) -> Result<bool, BackendError> {
-        const OP: &str = "collect";
-        let (store, text) = (&self.store, |name: &LeaseName| name.as_str().to_owned());
-        let (names, permits) = match Semaphore::named(name) {
-            // As text, every index sorts between these two.
-            Some(it) => (vec![name.clone(), it.queue(), it.limit()], [it.permit(0), it.permit(999_999_999)]),
-            None => (vec![name.clone()], [name.clone(), name.clone()]),
-        };
-        let query = || {
-            let query = store.statements.other_mode.query().bind(names.iter().map(text).collect::<Vec<_>>());
-            query.bind(text(&permits[0])).bind(text(&permits[1]))
-        };
-        let rows = store.call(OP, Does::Read, query).await.map_err(|e| e.with_name(name))?;
-        get(OP, rows.first().ok_or_else(|| strange(OP, Does::Read))?, "is_used")
     }
 }

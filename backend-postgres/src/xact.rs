@@ -2,7 +2,7 @@
 //!
 //! The name is locked by a transaction-level advisory lock, which PostgreSQL releases when the transaction
 //! ends, however it ends. It excludes, and is excluded by, leases of the same name in
-//! [`Mode::Advisory`](crate::Mode::Advisory); leases in rows are independent of it. It also works through a
+//! either [`Mode`](crate::Mode). It also works through a
 //! pooler in transaction mode. The transaction's writes are committed while the name is held, or not at all,
 //! so no fence is needed in the same database. For other resources there is a token, which is larger than
 //! those of all transactions committed earlier.
@@ -32,6 +32,7 @@ use leasehold_core::{LeaseName, Token};
 use sqlx::{Executor as _, Postgres, Row as _, Transaction};
 
 use crate::Namespace;
+use crate::fragments::expand;
 use crate::statements::Statement;
 
 /// Leases for the length of a transaction, in one namespace. Cheap to clone.
@@ -47,7 +48,8 @@ pub struct Xact {
 pub enum XactAttempt {
     /// The name is this transaction's until it ends.
     Granted(Token),
-    /// Another client holds the name, or held it and may not know yet that it lost it.
+    /// Another client holds the name, or held it and may not know yet that it lost it. End the transaction soon: if that
+    /// client was granted the name during the attempt, its renewals wait for the transaction.
     Held,
 }
 
@@ -74,7 +76,7 @@ impl Xact {
     /// Leases whose names are in the schema `namespace`.
     pub fn new(namespace: &Namespace) -> Self {
         Xact {
-            acquire: Statement::new(include_str!("sql/xact.sql"), namespace),
+            acquire: Statement::new(&expand("xact", include_str!("sql/xact.sql")), namespace),
             name: Statement::new(include_str!("sql/lock_name.sql"), namespace),
         }
     }

@@ -359,12 +359,21 @@ impl Store {
         Ok(Some(Released::Released))
     }
 
+    /// [`Store::end_session`], if this client's grants have sessions.
+    pub(crate) async fn evict(self: &Arc<Self>, call: Call<'_>, name: &LeaseName, owner: Option<OwnerId>) {
+        if self.config.mode == crate::Mode::Advisory {
+            self.end_session(call, name, owner).await;
+        }
+    }
+
     /// Ends the session that was granted a name, if it still has the lock and the row says that it is `owner`'s, or nobody's.
     /// Returns when it has ended.
-    pub(crate) async fn evict(self: &Arc<Self>, call: Call<'_>, name: &LeaseName, owner: Option<OwnerId>) {
-        if self.config.mode == crate::Mode::Rows {
-            return;
-        }
+    pub(crate) async fn end_session(
+        self: &Arc<Self>,
+        call: Call<'_>,
+        name: &LeaseName,
+        owner: Option<OwnerId>,
+    ) {
         let owner = owner.map(|owner| owner.as_bytes().to_vec());
         let query = || self.statements.lock_evict.query().bind(name.as_str().to_owned()).bind(owner.clone());
         // Where this fails, the session is closed by its holder's next renewal, or cut off by the server.

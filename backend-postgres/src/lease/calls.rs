@@ -69,6 +69,8 @@ pub(crate) enum Tried {
     Granted(Token),
     Permits(Grant),
     Held(Contention),
+    /// The other mode has the name.
+    Elsewhere,
     /// It came after its last moment.
     Late,
     /// The name was free, or became so, and somebody else was quicker.
@@ -92,6 +94,14 @@ impl Store {
                         self.released.refused(&request.name, self.now());
                     }
                     return Ok(Attempt::Held(seen));
+                }
+                Tried::Elsewhere => {
+                    self.released.refused(&request.name, self.now());
+                    let query = || self.statements.look.query().bind(vec![request.name.as_str().to_owned()]);
+                    let rows = self.run(call.continued(), Does::Read, Purpose::Calls, query).await?;
+                    let look = Look::read(OP, rows.first().ok_or_else(|| strange(OP, Does::Read))?)?;
+                    // A transaction of a user's shows no holder.
+                    return Ok(Attempt::Held(look.contention().unwrap_or_default()));
                 }
                 Tried::Late => {
                     late += 1;
@@ -182,6 +192,9 @@ impl Store {
             && look.row.as_ref().is_none_or(|row| row.owner != Some(request.owner))
         {
             return Ok(Tried::Held(seen));
+        }
+        if look.is_elsewhere {
+            return Ok(Tried::Elsewhere);
         }
         if get::<bool>(op, row, "queued")? && look.row.is_some_and(|row| row.owner != Some(request.owner)) {
             let mut seen = Contention::new(None, Some(QueueEntry::TTL_MAX));

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_backend_common::call::Call;
-use leasehold_core::{AcquireRequest, BackendError, Claim, Grant, LeaseName, Permits, QueueEntry, Semaphore};
+use leasehold_core::{
+    AcquireRequest, BackendError, Claim, Grant, LeaseName, Permits, PollWaiter, QueueEntry, Semaphore,
+};
 
 use crate::conn::login::Purpose;
 use crate::core::Store;
@@ -93,7 +95,9 @@ impl Store {
         }
         let ahead = get::<Option<i64>>(op, row, "ahead_ms")?
             .map(|ms| Duration::from_millis(ms.max(1).unsigned_abs()));
-        seen.remaining = seen.remaining.into_iter().chain(ahead).min();
+        // The release of an advisory permit notifies no waiter of this mode.
+        let poll = get::<bool>(op, row, "is_elsewhere")?.then_some(PollWaiter::PAUSE_MAX);
+        seen.remaining = seen.remaining.into_iter().chain(ahead).chain(poll).min();
         seen.largest_ahead = get::<i32>(op, row, "largest_ahead")?.unsigned_abs();
         seen.is_outdated = get(op, row, "is_outdated")?;
         Ok(Tried::Held(seen))

@@ -31,10 +31,11 @@ impl Store {
         if let Some(token) = get(op, row, "granted")? {
             return granted_token(op, token).map(Tried::Granted);
         }
-        let mut seen = Look::read(op, row)?.contention().unwrap_or_default();
+        let look = Look::read(op, row)?;
         if !get::<bool>(op, row, "refused")? {
-            return Ok(missed);
+            return Ok(if look.is_elsewhere { Tried::Elsewhere } else { missed });
         }
+        let mut seen = look.contention().unwrap_or_default();
         if let Some(left_ms) = get::<Option<i64>>(op, row, "writer_ms")? {
             seen.is_behind_writer = true;
             if seen.remaining.is_none() || seen.holder.as_ref().is_some_and(|holder| holder.is_shared) {

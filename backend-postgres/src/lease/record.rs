@@ -43,6 +43,8 @@ pub(crate) struct Look {
     pub(crate) waiting: Option<u64>,
     /// Whether a release notifies, where the statement reads that.
     pub(crate) is_waited: bool,
+    /// Whether the other mode has the name, where the statement reads that. `look.sql` then returns that mode's row.
+    pub(crate) is_elsewhere: bool,
 }
 
 /// A row that leasehold wrote.
@@ -79,7 +81,9 @@ impl Look {
         let floor = floor(op, found)?;
         let present: bool = get(op, found, "present")?;
         let row = if present { Some(RowRecord::read(op, found)?) } else { None };
-        Ok(Look { floor, row, waiting: waiting(found), is_waited: found.try_get("waited").unwrap_or(false) })
+        let is_waited = found.try_get("waited").unwrap_or(false);
+        let is_elsewhere = found.try_get("is_elsewhere").unwrap_or(false);
+        Ok(Look { floor, row, waiting: waiting(found), is_waited, is_elsewhere })
     }
 
     /// Reads a row of `list.sql` for a person. A row that cannot be read has a name all the same, which is taken by
@@ -92,7 +96,8 @@ impl Look {
         match RowRecord::read(op, found) {
             Ok(row) => {
                 let name = row.name.clone();
-                Ok(Look { floor, row: Some(row), waiting: waiting(found), is_waited: false }.inspection(name))
+                let (row, waiting) = (Some(row), waiting(found));
+                Ok(Look { floor, row, waiting, is_waited: false, is_elsewhere: false }.inspection(name))
             }
             Err(e) => {
                 let mut unreadable = Inspection::free(e.name().cloned().ok_or(e)?);

@@ -16,7 +16,7 @@
 -- as 1970: the counter orders.
 --
 -- Returns one row: the token, or NULL and what was seen.
-WITH granted AS (
+WITH advisory AS MATERIALIZED ({advisory}), granted AS (
     INSERT INTO leasehold.leases AS l (name, owner, token, token_at, expires_at, acquired_at, info)
     SELECT $1, $2,
            CASE WHEN h.high & 4503599627370495 <> 4503599627370495 THEN
@@ -24,12 +24,14 @@ WITH granted AS (
            statement_timestamp(), statement_timestamp() + $3 * interval '1 microsecond', statement_timestamp(), $5
       FROM leasehold.meta AS m
       LEFT JOIN leasehold.leases AS s ON s.name = $1
+      LEFT JOIN advisory AS o ON true
      CROSS JOIN LATERAL (
-           SELECT GREATEST($4, m.value, s.token) AS high,
+           SELECT GREATEST($4, m.value, s.token, o.token) AS high,
                   CASE WHEN extract(epoch FROM statement_timestamp()) BETWEEN 0 AND 4503599627
                        THEN (extract(epoch FROM statement_timestamp()) * 1000000)::bigint ELSE 0 END AS clock) AS h
      WHERE m.key = 'floor' AND m.value >= 0
        AND (s.name IS NULL OR (s.format = 1 AND (s.owner = $2 OR (s.expires_at <= clock_timestamp() AND {is_next s}))))
+       AND (o.is_taken IS NOT TRUE OR (s.owner = $2 AND s.expires_at > clock_timestamp()))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
         ON CONFLICT (name) DO UPDATE
        SET owner       = excluded.owner,
@@ -48,7 +50,7 @@ WITH granted AS (
                               WHEN l.owner = excluded.owner THEN l.queue END,
            info        = excluded.info,
            expires_at  = clock_timestamp() + $3 * interval '1 microsecond'
-     WHERE l.format = 1
+     WHERE l.format = 1 AND {is_unclaimed l}
        AND (l.owner = excluded.owner OR (l.expires_at <= clock_timestamp() AND {is_next l}))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
  RETURNING l.token
@@ -58,6 +60,7 @@ SELECT g.token AS granted,
        CASE WHEN g.token IS NULL THEN
            (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) END AS floor,
        NOT {is_next s} AS queued,
+       EXISTS (SELECT FROM advisory WHERE is_taken) AS is_elsewhere,
        {acquire_columns}
   FROM (SELECT 1) AS one
   LEFT JOIN granted AS g ON true

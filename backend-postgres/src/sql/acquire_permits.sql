@@ -23,11 +23,12 @@ WITH ahead AS MATERIALIZED (
      WHERE NOT q.is_past AND {is_live e}
 ), seen AS MATERIALIZED (
     -- A permit's own queue counts, as for any name. The subquery hides the array's length, so that the plan is cached.
-    SELECT w.name, w.nr::int, l.format, l.expires_at,
-           coalesce(l.expires_at > clock_timestamp() OR NOT {is_next l}, false) AS is_taken,
+    SELECT w.name, w.nr::int, l.format, l.expires_at, l.token, o.expires_at > clock_timestamp() AS is_elsewhere,
+           coalesce(l.expires_at > clock_timestamp() OR NOT {is_next l} OR o.expires_at > clock_timestamp(), false) AS is_taken,
            coalesce(l.expires_at > clock_timestamp() AND l.owner = $2, false) AS is_own
       FROM unnest((SELECT $7::text[])) WITH ORDINALITY AS w (name, nr)
       LEFT JOIN leasehold.leases AS l ON l.name = w.name
+      LEFT JOIN leasehold.locks AS o ON o.name = w.name
 ), terms AS MATERIALIZED (
     SELECT s.is_retry, a.largest_ahead, a.end_ms, t.*,
            s.is_valid AND (s.is_retry OR coalesce(
@@ -53,6 +54,7 @@ WITH ahead AS MATERIALIZED (
               FROM terms AS t)
        AND CASE WHEN (SELECT t.is_retry FROM terms AS t) THEN s.is_own ELSE NOT s.is_taken END
        AND l.format = 1 AND (l.owner = $2 OR (l.expires_at <= clock_timestamp() AND {is_next l}))
+       AND (l.expires_at <> {claim_mark} OR l.token = s.token)
      ORDER BY s.nr
      LIMIT (SELECT t.need FROM terms AS t)
        FOR NO KEY UPDATE OF l
@@ -68,7 +70,8 @@ WITH ahead AS MATERIALIZED (
     UPDATE leasehold.leases AS l
        SET owner = $2, info = CASE WHEN l.name = c.names[1] THEN $5 ELSE $15 END,
            token = CASE WHEN c.is_retry AND l.token > $4 THEN l.token
-                        ELSE (SELECT {next_token} FROM (SELECT GREATEST($4, m.value, l.token) AS high) AS h) END,
+                        ELSE (SELECT {next_token} FROM (SELECT GREATEST($4, m.value, l.token,
+                                  (SELECT o.token FROM leasehold.locks AS o WHERE o.name = l.name)) AS high) AS h) END,
            token_at = clock_timestamp(), expires_at = clock_timestamp() + $3 * interval '1 microsecond',
            acquired_at = CASE WHEN c.is_retry THEN l.acquired_at ELSE clock_timestamp() END,
            waited = c.is_retry AND l.waited, queue = CASE WHEN c.is_retry THEN l.queue END
@@ -84,6 +87,7 @@ WITH ahead AS MATERIALIZED (
 )
 SELECT g.names, g.tokens, {now_us} AS server_us,
        t.is_admitted, t.is_outdated, t.rows_needed, t.largest_ahead, t.end_ms - {now_ms} AS ahead_ms,
+       EXISTS (SELECT FROM seen WHERE is_elsewhere) AS is_elsewhere,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
        {acquire_columns}
   FROM terms AS t

@@ -3,15 +3,17 @@
 --
 -- $1 to $6 as there  $7 the owner of a new group  $8 channel
 -- Returns one row: the token, or NULL and what was seen.
-WITH granted AS (
+WITH advisory AS MATERIALIZED ({advisory}), granted AS (
     INSERT INTO leasehold.leases AS l (name, owner, token, token_at, expires_at, acquired_at, info)
     SELECT $1, $7, {next_token}, now(), now() + $3 * interval '1 microsecond', now(),
            {group_info}jsonb_build_object(encode($2, 'hex'), jsonb_build_array(h.us + $3, h.us, $5)))::text
       FROM leasehold.meta AS m
       LEFT JOIN leasehold.leases AS s ON s.name = $1
+      LEFT JOIN advisory AS o ON true
      CROSS JOIN LATERAL (
-           SELECT GREATEST($4, m.value, s.token) AS high, (extract(epoch FROM now()) * 1000000)::bigint AS us) AS h
+           SELECT GREATEST($4, m.value, s.token, o.token) AS high, (extract(epoch FROM now()) * 1000000)::bigint AS us) AS h
      WHERE m.key = 'floor' AND m.value >= 0 AND (s.name IS NULL OR {admits_reader s}) AND {now_us} <= $6
+       AND (o.is_taken IS NOT TRUE OR {is_reader s})
         ON CONFLICT (name) DO UPDATE
        SET (owner, token, token_at, acquired_at, waited, queue, info, expires_at) = (
            SELECT CASE WHEN n.joins THEN l.owner ELSE $7 END,
@@ -26,7 +28,7 @@ WITH granted AS (
                                CASE WHEN n.joins THEN l.info::jsonb -> 'readers' ELSE '{}' END
                                || jsonb_build_object(encode($2, 'hex'), jsonb_build_array(n.us + $3, n.us, $5))) AS r
                             WHERE (r.value ->> 0)::bigint > n.us) AS g)
-     WHERE {admits_reader l} AND {now_us} <= $6
+     WHERE {admits_reader l} AND {is_unclaimed l} AND {now_us} <= $6
  RETURNING l.token,
            CASE WHEN l.owner = $7 AND substr(l.queue[1], 14, 1) = 'r'
                 THEN concat(pg_notify($8, {next l} || chr(10) || $1), pg_notify($8, $1)) END AS told
@@ -34,6 +36,7 @@ WITH granted AS (
 SELECT g.token AS granted, {now_us} AS server_us,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
        s.name IS NOT NULL AND NOT {admits_reader s} AS refused,
+       EXISTS (SELECT FROM advisory WHERE is_taken) AS is_elsewhere,
        left({writer_ahead s}, 13)::bigint - {now_ms} AS writer_ms,
        {acquire_columns}
   FROM (SELECT 1) AS one

@@ -14,8 +14,9 @@ WITH free AS (
      WHERE m.key = 'floor' AND m.value >= 0 AND h.high & 4503599627370495 <> 4503599627370495
        AND NOT EXISTS (SELECT FROM leasehold.fence AS f WHERE f.name = $1)
        AND NOT EXISTS (SELECT FROM leasehold.meta AS n WHERE n.key = 'schema' AND n.value > 1)
+       AND NOT EXISTS (SELECT FROM ({advisory}) AS a WHERE a.is_taken)
         ON CONFLICT (name) DO UPDATE SET owner = NULL, token = excluded.token, token_at = excluded.token_at
-     WHERE l.format = 1 AND l.expires_at <= clock_timestamp() AND l.token < excluded.token
+     WHERE l.format = 1 AND l.expires_at <= clock_timestamp() AND l.token < excluded.token AND {is_unclaimed l}
     RETURNING l.token
 ), mark AS (
     INSERT INTO leasehold.fence AS f (name, highest)

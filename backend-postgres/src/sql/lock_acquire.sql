@@ -1,4 +1,4 @@
--- Grants a name to this session, or refuses. One statement: the session-level lock, then owner and token in the row.
+-- Grants a name to this session, or refuses. One statement: the session-level lock, the claim, then owner and token in the row.
 --
 -- As `acquire.sql`, and: the name needs a row already, whose number is the lock's; $7 is after how long without a
 -- statement the server ends this session, in ms. The lock may be counted twice where its owner asks again: a release
@@ -7,26 +7,26 @@
 -- Returns one row: the token, or NULL, whether this session has the lock all the same, and what was seen.
 WITH seen AS MATERIALIZED (
     SELECT l.name, l.id, l.format, l.owner, l.token, l.info, l.expires_at, l.acquired_at, l.queue AS queue,
+           coalesce(r.expires_at > clock_timestamp() OR r.format <> 1, false) AS is_elsewhere,
            -- Not tried where the row says that the name is taken: a holder whose session ended counts on its time.
            CASE WHEN l.format = 1 AND (l.owner = $2 OR (l.expires_at <= clock_timestamp() AND {is_next l}))
+                     AND coalesce(r.expires_at <= clock_timestamp() AND r.format = 1, true)
                      AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
                 THEN pg_try_advisory_lock('leasehold.locks'::regclass::oid::int, l.id) ELSE false END AS locked,
            l.expires_at > clock_timestamp() AS live
       FROM leasehold.locks AS l
+      LEFT JOIN leasehold.leases AS r ON r.name = $1
      WHERE l.name = $1
-), granted AS (
-    INSERT INTO leasehold.locks AS l (name, id, pid, owner, token, token_at, expires_at, acquired_at, info)
-    SELECT $1, s.id, pg_backend_pid(), $2,
-           CASE WHEN h.high & 4503599627370495 <> 4503599627370495 THEN
-               ((h.high >> 52) << 52) | GREATEST((h.high & 4503599627370495) + 1, h.clock) END,
-           statement_timestamp(), statement_timestamp() + $3 * interval '1 microsecond', statement_timestamp(), $5
+), wanted AS (
+    SELECT GREATEST($4, m.value, s.token) AS high
       FROM seen AS s
       JOIN leasehold.meta AS m ON m.key = 'floor' AND m.value >= 0
-     CROSS JOIN LATERAL (
-           SELECT GREATEST($4, m.value, s.token) AS high,
-                  CASE WHEN extract(epoch FROM statement_timestamp()) BETWEEN 0 AND 4503599627
-                       THEN (extract(epoch FROM statement_timestamp()) * 1000000)::bigint ELSE 0 END AS clock) AS h
      WHERE s.locked
+), {claim}, granted AS (
+    INSERT INTO leasehold.locks AS l (name, id, pid, owner, token, token_at, expires_at, acquired_at, info)
+    SELECT $1, s.id, pg_backend_pid(), $2, c.token,
+           statement_timestamp(), statement_timestamp() + $3 * interval '1 microsecond', statement_timestamp(), $5
+      FROM seen AS s, claimed AS c
         ON CONFLICT (name) DO UPDATE
        SET owner       = excluded.owner,
            pid         = excluded.pid,
@@ -61,6 +61,7 @@ SELECT g.token AS granted,
            (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) END AS floor,
        s.name IS NOT NULL AS present,
        NOT {is_next s} AS queued,
+       coalesce(s.is_elsewhere, false) AS is_elsewhere,
        coalesce(s.live, false) AS live,
        {row s},
        NULL::bytea AS revoked_owner, NULL::text AS revoked_by, NULL::text AS revoked_reason

@@ -1,4 +1,4 @@
--- As `collect.sql`, for names that are session-level locks.
+-- As `collect.sql`, for names that are session-level locks. Their claims (`claim.sql`) go with them.
 --
 -- $1 after this name  $2 so many names  $3 how long ago, µs
 WITH piece AS (
@@ -23,5 +23,17 @@ WITH piece AS (
     DELETE FROM leasehold.locks AS l
      USING free AS f
      WHERE l.name = f.name
+), claims AS (
+    SELECT r.name
+      FROM leasehold.leases AS r
+      JOIN free AS f ON f.name = r.name
+     WHERE r.format = 1 AND r.expires_at = {claim_mark}
+       AND r.token_at < clock_timestamp() - $3 * interval '1 microsecond'
+       AND (r.revoked_at IS NULL OR r.revoked_at < clock_timestamp() - interval '1 day')
+       FOR UPDATE OF r SKIP LOCKED
+), unclaimed AS (
+    DELETE FROM leasehold.leases AS r
+     USING claims AS c
+     WHERE r.name = c.name
 )
 SELECT (SELECT max(p.name) FROM piece AS p HAVING count(*) = $2) AS last, (SELECT count(*) FROM free) AS deleted

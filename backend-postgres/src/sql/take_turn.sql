@@ -8,6 +8,7 @@ UPDATE leasehold.leases AS l
  WHERE l.name = $1 AND l.format = 1 AND l.expires_at = 'epoch' AND right(l.queue[1], 8) = {ticket}
    AND l.token & 4503599627370495 <> 4503599627370495 AND l.token >= $4
    AND l.token >= (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0)
+   AND l.token >= coalesce((SELECT CASE WHEN a.is_taken THEN 9223372036854775807 ELSE a.token END FROM ({advisory}) AS a), 0)
    AND CASE WHEN l.xmax = '0' OR (SELECT true FROM leasehold.leases AS k WHERE k.name = $1 FOR NO KEY UPDATE)
             THEN date_part('epoch', clock_timestamp()) * 1000000 <= LEAST($6, 4503599627370495) END
 RETURNING l.token AS granted, (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us

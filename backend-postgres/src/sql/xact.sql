@@ -11,20 +11,18 @@ WITH seen AS MATERIALIZED (
     SELECT s.id, pg_try_advisory_xact_lock('leasehold.locks'::regclass::oid::int, s.id) AS got
       FROM seen AS s
      WHERE s.format = 1 AND NOT s.live
-), granted AS (
+       AND NOT EXISTS (SELECT FROM leasehold.leases AS r
+                        WHERE r.name = $1 AND (r.expires_at > clock_timestamp() OR r.format <> 1))
+), wanted AS (
+    SELECT GREATEST(s.token, b.floor) AS high FROM seen AS s, base AS b, locked AS k WHERE k.got AND b.floor IS NOT NULL
+), {claim}, granted AS (
     -- The row's token as it is when its lock was given: it may have been waited for.
     UPDATE leasehold.locks AS l
-       SET token = (SELECT CASE WHEN h.high & 4503599627370495 <> 4503599627370495 THEN
-                               ((h.high >> 52) << 52) | GREATEST((h.high & 4503599627370495) + 1, h.clock) END
-                      FROM (SELECT GREATEST(l.token, b.floor) AS high,
-                                   CASE WHEN extract(epoch FROM clock_timestamp()) BETWEEN 0 AND 4503599627
-                                        THEN (extract(epoch FROM clock_timestamp()) * 1000000)::bigint
-                                        ELSE 0 END AS clock
-                              FROM base AS b) AS h),
+       SET token = CASE WHEN l.token < c.token THEN c.token
+                        WHEN l.token & 4503599627370495 <> 4503599627370495 THEN l.token + 1 END,
            token_at = clock_timestamp()
-      FROM locked AS k
-     WHERE k.got AND l.id = k.id AND l.format = 1 AND l.expires_at <= clock_timestamp()
-       AND (SELECT b.floor IS NOT NULL FROM base AS b)
+      FROM locked AS k, claimed AS c
+     WHERE l.id = k.id AND l.format = 1 AND l.expires_at <= clock_timestamp()
  RETURNING l.token
 )
 SELECT (SELECT g.token FROM granted AS g) AS granted,

@@ -103,10 +103,6 @@ async fn records_stay_while_their_name_is_in_use_in_the_other_mode() -> Result<(
         assert!(matches!(forgotten, Err(Error::Held { .. })), "{forgotten:?}");
         let changed = collector.lock("pool").limit(2).try_acquire().await;
         assert!(matches!(changed, Err(Error::LimitMismatch { in_use: 1, .. })), "{changed:?}");
-        // A permit that is granted after the collector's first check keeps its limit too.
-        let mark = server.sql("SELECT highest FROM leasehold.fence WHERE name = 'leasehold:limit/pool'");
-        let (limit, mark) = (name("leasehold:limit/pool"), token(mark.parse().expect("a number")));
-        assert!(!connect(collects).await.forget_fenced(&limit, mark).await?);
 
         for lease in leases {
             lease.complete().await?;

@@ -6,6 +6,7 @@ mod harness;
 mod support;
 
 mod bells;
+mod both_modes;
 mod budget;
 mod closing;
 mod errors;

@@ -90,14 +90,14 @@ pub(super) fn jdbc(rest: &str) -> String {
 }
 
 /// What follows Symfony's `postgresql+advisory:`. The suffix cannot select the mode: earlier releases use rows for it, and
-/// would not exclude a client with the same URL.
+/// do not respect advisory grants.
 pub(super) fn advisory(rest: &str) -> Result<String, UrlError> {
     let query = rest.split_once('?').map_or("", |(_, query)| query);
     if query.split('&').any(|pair| matches!(pair, "mode=advisory" | "mode=rows")) {
         return Ok(format!("postgres:{rest}"));
     }
     Err(UrlError::Shape(
-        "+advisory does not select the mode, and the two modes do not exclude each other: give all clients postgres://user@host/database?mode=advisory, or mode=rows, which earlier releases used for this scheme",
+        "+advisory does not select the mode: write postgres://user@host/database?mode=advisory, or mode=rows, which earlier releases used for this scheme",
     ))
 }
 
