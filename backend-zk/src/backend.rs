@@ -39,7 +39,8 @@ impl ZkBackend {
             .with_batch_max(1024)
             .with_wait(WaitMode::Notify)
             .with_durability(Durability::Replicated)
-            .with_keep_for(Declared::Yes);
+            .with_keep_for(Declared::Yes)
+            .with_reader_keep_for(Declared::Yes);
         profile.expiry = Expiry::Session;
         profile.restarts_ttls = true;
         profile = profile.with_strict_queue();

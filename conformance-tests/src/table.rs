@@ -513,6 +513,8 @@ pub const CASES: &[Case] = cases! {
         => shared::downgrade_admits_readers_and_no_writer;
     "shared/collection_removes_only_ended_groups" needs [Fenced, Admin, Need::MOVABLE, Need::ISOLATED] proven_by [LiveGroupIsForgotten]
         => shared::collection_removes_only_ended_groups;
+    "shared/no_writer_runs_beside_a_forced_reader" needs [Fenced, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
+        => shared::no_writer_runs_beside_a_forced_reader;
     "shared/waiters_are_served_in_arrival_order" needs [Need::NATIVE_READERS, Need::FIFO] proven_by [ReaderPassesQueuedWriter, QueueForgetsModes]
         => readers::waiters_are_served_in_arrival_order;
     "shared/leaving_writer_wakes_the_readers_behind_it" needs [Need::READER_LIST, Need::FIFO] proven_by [QueueForgetsModes, ReaderPassesQueuedWriter]
@@ -535,7 +537,7 @@ pub const CASES: &[Case] = cases! {
         => reader_list::sealed_store_admits_no_reader;
     "shared/forced_release_ends_the_named_reader" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForceIgnoresFingerprint, ForceReleaseSilent]
         => reader_list::forced_release_ends_the_named_reader;
-    "shared/forced_reader_keeps_writers_out" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
+    "shared/forced_reader_keeps_writers_out" needs [Need::NATIVE_READERS, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
         => reader_list::forced_reader_keeps_writers_out;
 
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]

@@ -493,7 +493,7 @@ impl Store {
         let stays = request.admission == Admission::Queue && line.foreign.is_none();
         let mut before = line.clone();
         before.places.retain(|other| *other != place);
-        let looking = self.occupant(&session, &request.name, &before, call);
+        let looking = self.obstacle(&session, &request.name, &before, call);
         let occupant = if stays {
             self.table.put(entry);
             looking.await
@@ -590,7 +590,7 @@ impl Store {
         if writes_anyway(request) && line.foreign.is_none() {
             return Ok(None);
         }
-        let occupant = self.occupant(session, name, line, call).await.or_error(OP)?;
+        let occupant = self.obstacle(session, name, line, call).await.or_error(OP)?;
         Ok(Some(match occupant {
             // Only when nobody is left there is one write more: whoever writes beside others is in their way.
             Occupant::Nobody => Tried::Freed,

@@ -1,8 +1,10 @@
 //! Forced releases: of the holder, of readers, or of a kept name.
 
+use std::time::Duration;
+
 use futures_util::future::join;
 use leasehold_backend_common::call::Call;
-use leasehold_core::{BackendError, ForceRelease, Released};
+use leasehold_core::{BackendError, ForceRelease, LeaseName, Released};
 use zookeeper_client::{Client, CreateMode};
 
 use crate::conn::pool::millis;
@@ -40,7 +42,7 @@ impl Store {
 
     async fn force(&self, request: &ForceRelease, has_deleted: &mut bool) -> Result<Released, BackendError> {
         let (name, call) = (&request.name, self.link.begin(OP));
-        let (mut has_note, mut keeper) = (false, None);
+        let (mut announced, mut keeper) = (None, None);
         // Readers come and go between the read and the write, so only the call's deadline bounds the repeats.
         loop {
             let session = self.pool.control(&self.link, call).await?;
@@ -65,9 +67,22 @@ impl Store {
                     other => return Ok(not_ours(other)),
                 }
             }
-            if !has_note {
-                keeper = self.announce(request, call).await?;
-                has_note = true;
+            let old = match line.is_kept {
+                true => match self.pin_kept(&session, name, call).await {
+                    Err(Failure::NoNode | Failure::BadVersion) => continue,
+                    pinned => Some(pinned.or_error(OP)?),
+                },
+                false => None,
+            };
+            let needed = old.map_or(request.keep_for, |(kept, _)| kept.replaced_for(request));
+            // A request that keeps nothing itself leaves a node that is still needed as it is.
+            let (old, keep_for) = match request.keep_for.is_zero() && !needed.is_zero() {
+                true => (None, Duration::ZERO),
+                false => (old.map(|(_, version)| version), needed),
+            };
+            if announced != Some(keep_for) {
+                keeper = self.announce(request, keep_for, call).await?;
+                announced = Some(keep_for);
             }
             if keeper.is_some() {
                 let others = holders.iter().filter(|it| !is_meant(request, it)).cloned().collect();
@@ -79,26 +94,33 @@ impl Store {
             let is_last = meant.len() <= DELETES_AT_ONCE;
             let paths = meant.iter().take(DELETES_AT_ONCE).map(|holder| self.path(name, holder.place));
             let paths: Vec<String> = paths.collect();
-            let ended = match keeper.as_ref().filter(|_| is_last) {
-                Some(keeper) => self.end_all(keeper, &paths, Some((request, line.is_kept)), call).await,
-                None => self.end_all(&session.client().or_error(OP)?, &paths, None, call).await,
+            let (old, keeper) = (old.filter(|_| is_last), keeper.as_ref().filter(|_| is_last));
+            let new = keeper.map(|_| Kept { token: request.token, for_ms: millis(keep_for) });
+            let ended = match keeper {
+                Some(keeper) => self.end_all(keeper, name, &paths, (old, new), call).await,
+                None => self.end_all(&session.client().or_error(OP)?, name, &paths, (old, new), call).await,
             };
             match ended {
                 Ok(()) if !is_group => return Ok(Released::Released),
                 // Another reader may have joined since the read.
                 Ok(()) => *has_deleted = true,
-                Err(Failure::NoNode | Failure::NodeExists) => {}
+                Err(Failure::NoNode | Failure::NodeExists | Failure::BadVersion) => {}
                 Err(failure) => return Err(failure.into_error(OP)),
             }
         }
     }
 
-    /// Writes the note, and returns the session for the kept name if the request needs one.
-    async fn announce(&self, request: &ForceRelease, call: Call<'_>) -> Result<Option<Client>, BackendError> {
+    /// Writes the note, and returns the session for the kept name unless `keep_for` is zero.
+    async fn announce(
+        &self,
+        request: &ForceRelease,
+        keep_for: Duration,
+        call: Call<'_>,
+    ) -> Result<Option<Client>, BackendError> {
         let keeper = async {
-            match request.keep_for.is_zero() {
+            match keep_for.is_zero() {
                 true => Ok(None),
-                false => self.alone(request.keep_for, call).await.map(Some),
+                false => self.alone(keep_for, call).await.map(Some),
             }
         };
         // Both at once, since sessions take their time.
@@ -108,12 +130,13 @@ impl Store {
         Ok(keeper)
     }
 
-    /// Deletes `paths` in one transaction. With `keep`, which also says whether the name is kept already, it keeps the name.
+    /// Deletes `paths` in one transaction. It also deletes `kept` if that has the version `old`, and creates it as `new`.
     async fn end_all(
         &self,
         client: &Client,
+        name: &LeaseName,
         paths: &[String],
-        keep: Option<(&ForceRelease, bool)>,
+        (old, new): (Option<i32>, Option<Kept>),
         call: Call<'_>,
     ) -> Result<(), Failure> {
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
@@ -122,12 +145,11 @@ impl Store {
             for path in paths {
                 writer.add_delete(path, None)?;
             }
-            if let Some((request, is_kept)) = keep.filter(|_| !leasehold_core::mutant!(ZkKeptIsFreed)) {
-                let path = format!("{}/{KEPT}", self.keys.dir(&request.name));
-                if is_kept {
-                    writer.add_delete(&path, None)?;
-                }
-                let kept = Kept { token: request.token, for_ms: millis(request.keep_for) };
+            let path = format!("{}/{KEPT}", self.keys.dir(name));
+            if old.is_some() {
+                writer.add_delete(&path, old)?;
+            }
+            if let Some(kept) = new.filter(|_| !leasehold_core::mutant!(ZkKeptIsFreed)) {
                 writer.add_create(&path, kept.to_text().as_bytes(), &ephemeral)?;
             }
             writer.commit().await.map_err(zookeeper_client::Error::from)

@@ -78,7 +78,8 @@ impl Store {
                     self.rewrite(session, name, &readers, Some(founder), call).await?
                 }
                 _ if !survey.is_complete => false,
-                _ if unsettled.len() == 1 => true,
+                // Only a mark tells the holders of a kept name from its waiters.
+                _ if unsettled.len() == 1 && !survey.line.is_kept => true,
                 _ => {
                     self.start_group(session, name, &unsettled, founder, call).await?
                         && unsettled.iter().take(WRITES_AT_ONCE).any(|node| node.place == mine)

@@ -17,7 +17,7 @@ use crate::conn::session::Session;
 use crate::core::Store;
 use crate::error::{Does, ERRORS, Failure, OrError};
 use crate::keys::{KEPT, NOTE, Place};
-use crate::lease::record::{Kept, Note};
+use crate::lease::record::{Kept, Note, corrupt};
 
 /// How long a note is there, where the servers give sessions of that length.
 const NOTE_FOR: Duration = Duration::from_secs(120);
@@ -34,6 +34,18 @@ pub(crate) fn refuse_long_note(op: &'static str, request: &ForceRelease) -> Resu
         "author and reason have {bytes} bytes, and the limit is {NOTE_BYTES_MAX} (jute.maxbuffer): shorten the reason; nothing was released"
     );
     Err(ERRORS.refused(op, ErrorKind::ConfigInvalid, message))
+}
+
+impl Kept {
+    /// How long a node must last that `request` puts in this one's place. The name may be kept for another reader, which only
+    /// a request for the whole grant may cut short. Only wall clocks tell what is left, so the whole time counts.
+    pub(crate) fn replaced_for(self, request: &ForceRelease) -> Duration {
+        let is_for_all = request.fingerprint.is_none() && request.token == self.token;
+        if is_for_all || self.for_ms <= millis(request.keep_for) {
+            return request.keep_for;
+        }
+        Duration::from_millis(self.for_ms)
+    }
 }
 
 impl Store {
@@ -77,21 +89,13 @@ impl Store {
         };
         let path = format!("{}/{KEPT}", self.keys.dir(&request.name));
         let ephemeral = CreateMode::Ephemeral.with_acls(self.link.acls());
+        let (kept, version) = self.pin_kept(session, &request.name, call).await?;
+        if kept.token != request.token || kept.replaced_for(request) > request.keep_for {
+            return Ok(Released::AlreadyReleased);
+        }
         let forcing = async {
-            let (text, read) = client.get_data(&path).await?;
-            // It may be kept for another reader. Only wall clocks tell what is left, so the whole time is compared.
-            let is_longer =
-                |kept: &Kept| request.fingerprint.is_some() && kept.for_ms > millis(request.keep_for);
-            if Kept::from_text(&text).is_none_or(|kept| kept.token != request.token || is_longer(&kept)) {
-                return Ok(Released::AlreadyReleased);
-            }
-            // The `kept` of a later grant has version 0 too. This write marks the node, and its reply tells which one it is.
-            let marked = client.set_data(&path, &text, Some(read.version)).await?;
-            if marked.czxid != read.czxid {
-                return Ok(Released::AlreadyReleased);
-            }
             let mut writer = client.new_multi_writer();
-            writer.add_delete(&path, Some(marked.version))?;
+            writer.add_delete(&path, Some(version))?;
             if !request.keep_for.is_zero() {
                 let kept = Kept { token: request.token, for_ms: millis(request.keep_for) };
                 writer.add_create(&path, kept.to_text().as_bytes(), &ephemeral)?;
@@ -100,6 +104,27 @@ impl Store {
             Ok(Released::Released)
         };
         self.link.send(call, Does::Write, forcing).await
+    }
+
+    /// The record of a kept name, and a version that no later `kept` starts with.
+    ///
+    /// # Errors
+    /// [`Failure::NoNode`] or [`Failure::BadVersion`] if the node has ended or was replaced.
+    pub(crate) async fn pin_kept(
+        &self,
+        session: &Session,
+        name: &LeaseName,
+        call: Call<'_>,
+    ) -> Result<(Kept, i32), Failure> {
+        let (client, path) = (session.client()?, format!("{}/{KEPT}", self.keys.dir(name)));
+        let pinning = async {
+            let (text, read) = client.get_data(&path).await?;
+            // The `kept` of a later grant has version 0 too. This write marks the node, and its reply tells which one it is.
+            let marked = client.set_data(&path, &text, Some(read.version)).await?;
+            Ok((marked.czxid == read.czxid).then_some((text, marked.version)))
+        };
+        let (text, version) = self.link.send(call, Does::Write, pinning).await?.ok_or(Failure::BadVersion)?;
+        Ok((Kept::from_text(&text).ok_or_else(|| corrupt(call.op(), "node of the kept name"))?, version))
     }
 
     /// Nothing was done: the servers keep nothing for so long.

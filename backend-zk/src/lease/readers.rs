@@ -31,12 +31,13 @@ impl Survey {
         self.nodes.iter().take_while(|node| node.role().is_reader())
     }
 
-    /// The queue without the readers other than `mine`.
+    /// The queue without the readers other than `mine`. A kept name blocks no reader while another one still holds it.
     pub(crate) fn blocking(&self, mine: Place) -> Line {
         let readers = self.nodes.iter().filter(|node| node.role().is_reader());
         let readers: HashSet<Place> = readers.map(|node| node.place).collect();
         let mut line = self.line.clone();
         line.places.retain(|place| *place == mine || !readers.contains(place));
+        line.is_kept &= !self.readers().any(|node| mark::is_holding(&node.record.info));
         line
     }
 }
@@ -93,7 +94,7 @@ impl Store {
         line: Line,
         call: Call<'_>,
     ) -> Result<Line, Failure> {
-        if request.mode != Mode::Shared || line.places.first() == Some(&mine) {
+        if request.mode != Mode::Shared || line.holder() == Some(mine) {
             return Ok(line);
         }
         Ok(self.survey(&request.name, (session, mine), line, call).await?.blocking(mine))
@@ -143,7 +144,7 @@ impl Store {
         };
         let mut readers = self.leading_readers(session, name, rest.to_vec(), call).await?;
         if let Occupant::Kept(_, last) = occupant {
-            // A kept name admits no new readers, but earlier ones still hold it. A waiter's token is above the last grant's.
+            // Earlier readers still hold a kept name, and those that join them are settled. A waiter's token is above the last grant's.
             readers.retain(|it| {
                 mark::is_holding(&it.record.info) || it.token <= *last || Some(it.token) == sought
             });
@@ -157,6 +158,20 @@ impl Store {
             }
         }
         Ok(holders)
+    }
+
+    /// Whom a refusal names: a reader that holds a kept name, or else the occupant.
+    pub(crate) async fn obstacle(
+        &self,
+        session: &Session,
+        name: &LeaseName,
+        line: &Line,
+        call: Call<'_>,
+    ) -> Result<Occupant, Failure> {
+        let occupant = self.occupant(session, name, line, call).await?;
+        let (Occupant::Kept(..), Some(first)) = (&occupant, line.places.first()) else { return Ok(occupant) };
+        let first = self.read(session, name, *first, call).await?;
+        Ok(first.filter(|it| mark::is_holding(&it.record.info)).map_or(occupant, Occupant::Holder))
     }
 
     /// The state of a name, with all its holders.

@@ -114,7 +114,7 @@ impl Store {
             Decision::Behind { ahead, .. } => {
                 let mut before = line.clone();
                 before.places.retain(|other| *other != place);
-                let occupant = self.occupant(session, name, &before, call).await;
+                let occupant = self.obstacle(session, name, &before, call).await;
                 let mut contention = match occupant.or_error(OP)? {
                     Occupant::Nobody => return Ok(Tried::Freed),
                     occupant => occupant.contention(request.mode),

@@ -167,6 +167,50 @@ async fn only_a_request_without_a_fingerprint_frees_a_kept_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_second_forced_reader_does_not_shorten_the_time_that_is_kept_for_the_first() {
+    let fixture = patient().await;
+    let (backend, requests) = (&fixture.backend, [shared(), shared(), shared()]);
+    let token = granted(backend, &requests[0]).await.token;
+    for request in &requests[1..] {
+        granted(backend, request).await;
+    }
+    let operator = fixture.rival().await;
+    force(&operator.backend, token, Some(&requests[0]), TTL).await;
+    force(&operator.backend, token, Some(&requests[1]), Duration::from_millis(1)).await;
+    force(&operator.backend, token, Some(&requests[2]), Duration::ZERO).await;
+    operator.backend.close().await;
+    let seen = refusal(backend, "n", TTL).await;
+    assert!(seen.holder.is_none() && seen.remaining > Some(TTL / 2), "{seen:?}");
+    // Release 0.1.6 waits for a node of this name.
+    assert!(fixture.operator().await.children(&dir("n")).await.contains(&"kept".to_owned()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_with_a_new_token_is_shown_on_the_kept_name_that_it_joins() {
+    let fixture = patient().await;
+    let (backend, forced) = (&fixture.backend, shared());
+    let token = granted(backend, &forced).await.token;
+    granted(backend, &shared()).await;
+    force(backend, token, Some(&forced), TTL).await;
+    assert!(refusal(backend, "n", TTL).await.holder.is_some_and(|it| it.is_shared));
+    backend.raise_epoch().await.expect("raised");
+    let later = granted(backend, &shared()).await;
+    assert!(later.token > token);
+    assert_eq!(shown_tokens(backend).await, [token, later.token]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forcing_all_readers_out_at_once_frees_the_name_that_is_kept_for_one() {
+    let fixture = patient().await;
+    let (backend, forced) = (&fixture.backend, shared());
+    let token = granted(backend, &forced).await.token;
+    granted(backend, &shared()).await;
+    force(backend, token, Some(&forced), TTL).await;
+    force(backend, token, None, Duration::ZERO).await;
+    assert!(grant(backend, "n", TTL).await.token > token);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_conversion_admits_the_waiting_reader_with_the_writers_token() {
     let fixture = Fixture::new().await;
     let (backend, rival) = (&fixture.backend, fixture.rival().await);

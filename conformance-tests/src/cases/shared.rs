@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use leasehold_core::{Declared, Error, ErrorKind, LeaseBackend, LeaseName};
+use leasehold_core::{Declared, Error, ErrorKind, LeaseBackend, LeaseName, Released};
 
 use super::convert::excuse_conversion;
 use super::join::{Position, join_lock, waiter};
@@ -84,6 +84,38 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
         after > Some(token),
         &format!("expected the next writer to get a token above the readers' {token}, got {after:?}"),
     )?;
+    Ok(())
+}
+
+/// A reader that was forced out works until its next renewal. No writer enters meanwhile, whether the other reader releases or
+/// is forced out too, and whether the store or the client implements readers.
+pub(crate) async fn no_writer_runs_beside_a_forced_reader(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    if !is_supported(&bench, &a).await? {
+        return Ok(());
+    }
+    for is_other_forced in [false, true] {
+        let name = bench.name();
+        let forced = a.client.lock(&name).ttl(a.long_ttl()).shared().try_acquire().await?;
+        let holders = b.client.holders(&name).await?.holders;
+        let other = lock(&b, &name).shared().try_acquire().await?;
+        let (released, kept) = b.client.force_release(&holders, "an operator", "stuck").await?;
+        check!(
+            matches!(released, Released::Released) && !kept.is_zero(),
+            "expected the reader to be released and its name kept, got {released:?} and {kept:?}"
+        );
+        if is_other_forced {
+            let rest = b.client.holders(&name).await?.holders;
+            b.client.force_out(&rest, "an operator", "stopped", Duration::ZERO).await?;
+        } else {
+            other.complete().await?;
+        }
+        let granted = b.is_free(&name).await?;
+        check!(
+            granted.is_none() || forced.check().is_err(),
+            "expected a refusal while the forced reader's lease is valid, but a writer was granted the name"
+        );
+    }
     Ok(())
 }
 
