@@ -6,11 +6,16 @@ use std::sync::{Arc, LazyLock, Mutex, RwLock};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, LossyServer, OverTcp, StartLossyServer, main as suite,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
 use leasehold_testkit::mysql::{MYSQL, MysqlServer};
 use leasehold_testkit::{Deployments, Tier};
+
+#[path = "harness/lossy.rs"]
+mod lossy;
 
 static SERVER: LazyLock<RwLock<MysqlServer>> = LazyLock::new(|| {
     let stock_limit = endurance::is_requested().then(|| "--max-connections=151".to_owned());
@@ -87,6 +92,10 @@ impl Harness for Mysql {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
+        Ok(Box::pin(async { Ok(Box::new(lossy::Unflushed::start()?) as Box<dyn LossyServer>) }))
     }
 
     fn control(&self) -> &dyn ServerControl {

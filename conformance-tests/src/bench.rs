@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
+use leasehold_core::backend::Incarnation;
 use leasehold_core::{
     BackendContext, BootTime, Clock, Declared, LeaseBackend, LeaseClient, LeaseName, ManualClock, OwnerId,
     Profile, SystemClock, Watchdog,
@@ -251,7 +252,11 @@ impl Bench {
     ) -> Node {
         let context = watchdog.context();
         let profile = change(inner.profile().clone());
-        let store = Faulty::new(inner, context).with_profile(profile).recording(self.0.recorder.clone());
+        // A remote server may be new, and a shared one may just have restarted. Either would delay long TTLs for minutes.
+        let server = inner.facets().forgetful.and_then(|store| store.incarnation(&Incarnation::note_name()));
+        let is_usable = !self.is_shared() && server.is_some_and(|server| server.is_local);
+        let store = Faulty::new(inner, context).with_profile(profile).with_recovery_delay(is_usable);
+        let store = store.recording(self.0.recorder.clone());
         let client =
             LeaseClient::with_default_timeout(Arc::new(store.clone()), &watchdog, Self::OPERATION_TIMEOUT)
                 .without_clean_up();

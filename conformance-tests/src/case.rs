@@ -81,6 +81,8 @@ impl Need {
     pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
     /// The store declares [`Durability::Replicated`], and the harness has a [replica set](Harness::replica_set).
     pub const FAILOVER: Need = Need::Fault(Fault::Failover);
+    /// The harness has a [server that loses its last writes](Harness::lossy_server).
+    pub const LOST_WRITES: Need = Need::Fault(Fault::LostWrites);
     /// A harness of this repository, or one that [declares backoff](crate::OverTcp::reconnects_with_backoff).
     pub(crate) const BACKOFF: Need = Need::Fault(Fault::Backoff);
     /// The store has shared locks, native or emulated.
@@ -179,6 +181,7 @@ impl Need {
                 let unverified = |why| format!("it is unverified that grants survive a failover: {why}");
                 harness.replica_set().map(drop).map_err(unverified)
             }
+            Need::LOST_WRITES => harness.lossy_server().map(drop).map_err(str::to_owned),
             Need::BACKOFF => {
                 let is_declared = harness.over_tcp().is_ok_and(|tcp| tcp.reconnects_with_backoff());
                 let why = "the harness does not say that the client reconnects with backoff";

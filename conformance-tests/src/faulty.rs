@@ -111,6 +111,7 @@ pub struct Faulty {
     inner: Counted,
     profile: Profile,
     context: BackendContext,
+    has_recovery_delay: bool,
 }
 
 impl Faulty {
@@ -119,7 +120,12 @@ impl Faulty {
         let shared = FaultState { control: Mutex::default(), opened: watch::Sender::new(0) };
         let profile = inner.profile().clone();
         let store = Recorded::new(inner, context.clone(), Recorder::new());
-        Faulty { inner: Counted { store, shared: Arc::new(shared) }, profile, context }
+        Faulty {
+            inner: Counted { store, shared: Arc::new(shared) },
+            profile,
+            context,
+            has_recovery_delay: true,
+        }
     }
 
     /// Records requests and responses in `recorder`, which other wrappers can share.
@@ -134,6 +140,11 @@ impl Faulty {
     pub fn with_profile(mut self, profile: Profile) -> Self {
         self.profile = profile;
         self
+    }
+
+    /// Whether clients get the store's [`Facets::forgetful`].
+    pub(crate) fn with_recovery_delay(self, has_recovery_delay: bool) -> Self {
+        Faulty { has_recovery_delay, ..self }
     }
 
     /// The store itself, for calls that their callers leave alone: they meet no fate, and nobody waits for their end.
@@ -397,7 +408,9 @@ impl LeaseBackend for Faulty {
     }
 
     fn facets(&self) -> Facets<'_> {
-        self.inner.facets()
+        let mut facets = self.inner.facets();
+        facets.forgetful = facets.forgetful.filter(|_| self.has_recovery_delay);
+        facets
     }
 
     async fn close(&self) {

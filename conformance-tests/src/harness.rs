@@ -8,6 +8,7 @@ use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, asyn
 
 use crate::Gate;
 use crate::endurance::{NoControl, ServerControl};
+use crate::lossy_server::{NO_LOSSY_SERVER, StartLossyServer};
 use crate::replica_set::{NO_REPLICA_SET, StartReplicaSet};
 
 pub(crate) const CASES_AT_ONCE: usize = 8;
@@ -113,6 +114,18 @@ pub trait Harness: Send + Sync + 'static {
     /// Why there are no such servers, for the report.
     fn replica_set(&self) -> Result<StartReplicaSet, &'static str> {
         Err(NO_REPLICA_SET)
+    }
+
+    /// A new server that the recovery case may restart without its last writes. Supply one if the store has any setting in
+    /// which it can lose an acknowledged grant. The case fails unless the backend then offers
+    /// [`Facets::forgetful`](leasehold_core::Facets::forgetful).
+    ///
+    /// The suite also calls this only to see whether it is supported, so start nothing outside the future.
+    ///
+    /// # Errors
+    /// Why there is no such server, for the report.
+    fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
+        Err(NO_LOSSY_SERVER)
     }
 
     /// Whether the test runs the [endurance group](crate::endurance) instead of the ordinary cases, as it does with the
@@ -237,6 +250,8 @@ pub enum Fault {
     Backoff,
     #[doc(hidden)]
     Durable,
+    #[doc(hidden)]
+    LostWrites,
 }
 
 /// Injects faults into a store.

@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use leasehold_core::backend::{Forgetful, Incarnation};
 use leasehold_core::{
     AcquireRequest, Alarm, Attempt, BackendError, BootTime, Clock, Facets, ForceRelease, Inspection,
     LeaseAdmin, LeaseBackend, LeaseName, Page, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
@@ -134,6 +135,12 @@ struct Host {
     threads: Threads,
 }
 
+impl Host {
+    fn forgetful(&self) -> &dyn Forgetful {
+        self.backend.facets().forgetful.expect("offered only if the backend has the facet")
+    }
+}
+
 /// Runs `$call` on the host, with `$store` as its backend or its admin facet.
 macro_rules! on_host {
     ($host:ident, admin $store:ident => $call:expr) => {
@@ -197,12 +204,31 @@ impl LeaseBackend for Host {
         let mut facets = Facets::default();
         facets.concurrent_calls = self.backend.facets().concurrent_calls;
         facets.admin = self.backend.facets().admin.map(|_| self as _);
+        facets.forgetful = self.backend.facets().forgetful.map(|_| self as _);
         facets.grants_permits = self.backend.facets().grants_permits;
         facets
     }
 
     async fn close(&self) {
         on_host!(self, store => store.close());
+    }
+}
+
+/// The note takes no time from the client, so its calls need not run on the host.
+#[async_trait]
+impl Forgetful for Host {
+    fn incarnation(&self, name: &LeaseName) -> Option<Arc<Incarnation>> {
+        let mut seen = Arc::unwrap_or_clone(self.forgetful().incarnation(name)?);
+        seen.read = seen.read.start - self.boot..seen.read.end - self.boot;
+        Some(Arc::new(seen))
+    }
+
+    async fn recall(&self, incarnation: &Incarnation) -> Result<Option<Vec<u8>>, BackendError> {
+        self.forgetful().recall(incarnation).await
+    }
+
+    async fn remember(&self, incarnation: &Incarnation, note: &[u8]) -> Result<(), BackendError> {
+        self.forgetful().remember(incarnation, note).await
     }
 }
 

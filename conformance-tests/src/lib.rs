@@ -19,6 +19,7 @@ mod harness;
 pub mod history;
 mod host;
 mod limited;
+mod lossy_server;
 mod model;
 mod node;
 mod presence;
@@ -47,6 +48,7 @@ pub use faulty::{Fate, Faulty, LogEntry, Op};
 pub use gate::Gate;
 pub use harness::{Fault, FaultInjector, Gated, Harness, OverTcp};
 pub use leasehold_fault_proxy as proxy;
+pub use lossy_server::{LossyServer, StartLossyServer};
 pub use node::Node;
 #[cfg(leasehold_mutants)]
 pub use proof::Proof;

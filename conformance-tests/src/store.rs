@@ -11,8 +11,9 @@ use leasehold_core::{BackendContext, BackendError, LeaseBackend, async_trait};
 
 use crate::endurance::{NoControl, ServerControl};
 use crate::harness::{CASES_AT_ONCE, NOT_ISOLATED};
+use crate::lossy_server::NO_LOSSY_SERVER;
 use crate::replica_set::NO_REPLICA_SET;
-use crate::{Gate, Gated, Harness, OverTcp, ReplicaSet, StartReplicaSet};
+use crate::{Gate, Gated, Harness, LossyServer, OverTcp, ReplicaSet, StartLossyServer, StartReplicaSet};
 
 type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send>>;
 type Connect = Box<dyn Fn(BackendContext) -> Connecting + Send + Sync>;
@@ -37,6 +38,7 @@ pub struct Store {
     spans_hosts: bool,
     isolated: Option<Isolate>,
     replica_set: Option<Box<dyn Fn() -> StartReplicaSet + Send + Sync>>,
+    lossy_server: Option<Box<dyn Fn() -> StartLossyServer + Send + Sync>>,
     cases_at_once: usize,
     case_limit: Option<Duration>,
     runs_endurance: bool,
@@ -129,6 +131,7 @@ impl Store {
             spans_hosts: false,
             isolated: None,
             replica_set: None,
+            lossy_server: None,
             cases_at_once: CASES_AT_ONCE,
             case_limit: None,
             runs_endurance: false,
@@ -249,6 +252,22 @@ impl Store {
         self
     }
 
+    /// Declares how to start a new server for the recovery case. See [`Harness::lossy_server`].
+    #[must_use]
+    pub fn with_lossy_server<C, F, S>(mut self, start: C) -> Self
+    where
+        C: Fn() -> F + Send + Sync + 'static,
+        F: Future<Output = Result<S, String>> + Send + 'static,
+        S: LossyServer,
+    {
+        let start = Arc::new(start);
+        self.lossy_server = Some(Box::new(move || {
+            let start = Arc::clone(&start);
+            Box::pin(async move { Ok(Box::new(start().await?) as Box<dyn LossyServer>) })
+        }));
+        self
+    }
+
     /// Sets how many cases run concurrently. See [`Harness::cases_at_once`].
     #[must_use]
     pub fn with_cases_at_once(mut self, cases: usize) -> Self {
@@ -328,6 +347,10 @@ impl Harness for Store {
 
     fn replica_set(&self) -> Result<StartReplicaSet, &'static str> {
         self.replica_set.as_ref().map(|start| start()).ok_or(NO_REPLICA_SET)
+    }
+
+    fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
+        self.lossy_server.as_ref().map(|start| start()).ok_or(NO_LOSSY_SERVER)
     }
 
     fn cases_at_once(&self) -> usize {

@@ -7,8 +7,8 @@ use crate::case::cases;
 use crate::cases::{
     admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, detached,
     expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate, mixed_permits,
-    model, movable, mutex, name, observe, order, passing, permits, prefix, reader_list, readers, release,
-    renew, revoke, semaphore, shared, skew, store_rules, wait, waiters,
+    model, movable, mutex, name, observe, order, passing, permits, prefix, reader_list, readers, recovery,
+    release, renew, revoke, semaphore, shared, skew, store_rules, wait, waiters,
 };
 use crate::{Case, Fault, Need};
 
@@ -274,6 +274,9 @@ pub const CASES: &[Case] = cases! {
 
     "failover/acknowledged_grant_survives" needs [Need::FAILOVER] proven_by [StrangerGrantsBeforeReplicating, StrangerRenewsBeforeReplicating]
         => failover::acknowledged_grant_survives;
+
+    "recovery/forgotten_holder_has_no_rival" needs [Need::LOST_WRITES] proven_by [StrangerHidesRestarts]
+        => recovery::forgotten_holder_has_no_rival;
 
     "atomic/stalled_acquire_displaces_no_rival" needs [Need::STALL] proven_by [AcquireInTwoSteps, StalledLockBlocksTheName]
         => atomic::stalled_acquire_displaces_no_rival;
@@ -565,6 +568,7 @@ mod tests {
         "fault",
         "link",
         "failover",
+        "recovery",
         "clock",
         "name",
         "config",

@@ -6,13 +6,17 @@ use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp};
+use leasehold_conformance::{Fault, FaultInjector, Harness, LossyServer, OverTcp, StartLossyServer};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_postgres::{
     Host, Mode, Namespace, Pooler, PostgresBackend, PostgresConfig, rights_sql, schema_sql,
 };
 use leasehold_testkit::postgres::{PgBouncer, PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
+
+mod lossy;
+
+use lossy::Unsynced;
 
 /// A shared server, and how to reach it.
 pub struct Place {
@@ -57,9 +61,13 @@ static POOLED: LazyLock<Result<Place, String>> = LazyLock::new(|| {
     Ok(Place { server, pooler: Some(pooler), _standby: None, proxy })
 });
 
-/// A server with the tables, and the role with the rights that are printed for it.
 fn prepared() -> Result<PostgresServer, String> {
-    let server = PostgresOptions::new().start().map_err(|e| e.to_string())?;
+    prepared_with(PostgresOptions::new())
+}
+
+/// A server with the tables, and the role with the rights that are printed for it.
+fn prepared_with(options: PostgresOptions) -> Result<PostgresServer, String> {
+    let server = options.start().map_err(|e| e.to_string())?;
     let namespace = Namespace::default();
     let grants = include_str!("../../../dev/setups/postgres/grants.sql");
     let rights = rights_sql(&namespace, ROLE).replace('"', "");
@@ -173,6 +181,14 @@ impl Harness for Postgres {
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
+    }
+
+    fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
+        if !std::ptr::eq(self.place, &PLAIN) {
+            return Err("the plain deployments run this case");
+        }
+        let mode = self.mode;
+        Ok(Box::pin(async move { Ok(Box::new(Unsynced::start(mode)?) as Box<dyn LossyServer>) }))
     }
 
     fn control(&self) -> &dyn ServerControl {

@@ -8,7 +8,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, ReplicaSet, StartReplicaSet};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, LossyServer, OverTcp, ReplicaSet, StartLossyServer, StartReplicaSet,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_redis::{Address, RedisBackend, RedisConfig, Secret};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
@@ -17,8 +19,10 @@ use leasehold_testkit::redis::{
 };
 use leasehold_testkit::tls::Pki;
 
+mod lossy;
 mod replica_set;
 
+use lossy::Snapshots;
 use replica_set::Pair;
 
 /// The namespace of the runs.
@@ -232,6 +236,13 @@ impl Harness for Redis {
             _ => return Err("this deployment has one server"),
         };
         Ok(Box::pin(async move { Ok(Box::new(start()?) as Box<dyn ReplicaSet>) }))
+    }
+
+    fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
+        if !std::ptr::eq(self.started, &PLAIN) {
+            return Err("the plain deployment runs this case");
+        }
+        Ok(Box::pin(async { Ok(Box::new(Snapshots::start()?) as Box<dyn LossyServer>) }))
     }
 
     fn control(&self) -> &dyn ServerControl {

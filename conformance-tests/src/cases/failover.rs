@@ -22,7 +22,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(100);
 /// I1, I2: A grant or renewal that the store has acknowledged survives a failover to a replica that was behind.
 pub(crate) async fn acknowledged_grant_survives(bench: Bench) -> Result<(), Failed> {
     let start = bench.store().replica_set().map_err(Failed::harness)?;
-    let set: Arc<dyn ReplicaSet> = Arc::from(hook("start", start).await?);
+    let set: Arc<dyn ReplicaSet> = Arc::from(hook("replica set's start", start).await?);
     bench.flowing(fail_over(&bench, &set)).await
 }
 
@@ -40,7 +40,7 @@ async fn fail_over(bench: &Bench, set: &Arc<dyn ReplicaSet>) -> Result<(), Faile
     let earlier = holder.grant(&bench.name(), first_ttl).await?;
 
     let holding = Arc::clone(set);
-    hook("hold_replication", async move { holding.hold_replication().await }).await?;
+    hook("replica set's hold_replication", async move { holding.hold_replication().await }).await?;
     let request = newcomer.request(&bench.name(), ttl);
     let renewals = [Renewal::new(earlier.claim(), ttl, bench.now())];
     let mut acquire = pin!(maybe_done(newcomer.store.acquire(&request)));
@@ -50,7 +50,7 @@ async fn fail_over(bench: &Bench, set: &Arc<dyn ReplicaSet>) -> Result<(), Faile
 
     // Calls in flight go on. Whichever primary acknowledges them, they count.
     let replacing = Arc::clone(set);
-    let replaced = hook("replace_primary", async move { replacing.replace_primary().await });
+    let replaced = hook("replica set's replace_primary", async move { replacing.replace_primary().await });
     let calls = tokio::time::timeout(bench.patient(FOLLOWED_WITHIN), join(acquire.as_mut(), renew.as_mut()));
     join(replaced, calls).await.0?;
     let later = match acquire.take_output() {
@@ -125,18 +125,18 @@ async fn is_kept(
 }
 
 /// Runs a hook on a thread of its own, so that clients go on while it blocks.
-async fn hook<T: Send + 'static>(
+pub(super) async fn hook<T: Send + 'static>(
     name: &str,
     call: impl Future<Output = Result<T, String>> + Send + 'static,
 ) -> Result<T, Failed> {
     let runtime = tokio::runtime::Handle::current();
     let result = tokio::task::spawn_blocking(move || runtime.block_on(call)).await;
     let result = result.unwrap_or_else(|panic| Err(panic.to_string()));
-    result.map_err(|why| Failed::harness(format!("the replica set's {name} failed: {why}")))
+    result.map_err(|why| Failed::harness(format!("the {name} failed: {why}")))
 }
 
 /// Repeats a call while it fails as it may around an election.
-async fn answered<T>(
+pub(super) async fn answered<T>(
     bench: &Bench,
     what: &str,
     call: impl AsyncFn() -> Result<T, BackendError>,

@@ -36,6 +36,7 @@ pub(crate) mod permits;
 pub(crate) mod prefix;
 pub(crate) mod reader_list;
 pub(crate) mod readers;
+pub(crate) mod recovery;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod revoke;

@@ -87,6 +87,7 @@ fn table(backend: &dyn LeaseBackend) -> Vec<(&'static str, bool, Cases)> {
         ("store faults", true, NeedingFaults),
         ("durability", true, Cases::None("no case can cut the power")),
         ("failover", profile.durability >= Durability::Replicated, Needing(Need::FAILOVER)),
+        ("recovery delay", facets.forgetful.is_some(), Needing(Need::LOST_WRITES)),
         ("FIFO order", profile.order == Order::Fifo, Named(&["wait/waiters_are_served_past", "wait/a_try_does_not_pass"])),
         ("TTL changes", profile.ttl_change != TtlChange::Refused, Needing(Need::TtlChange)),
         ("minimum hold", yes(profile.keep_for), Needing(Need::KeepFor)),

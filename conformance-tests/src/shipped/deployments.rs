@@ -5,7 +5,9 @@
 
 use leasehold_core::{Declared, LeaseBackend, Order};
 
-use self::Capability::{Audit, Convert, Examine, Fifo, Member, Movable, Observe, SharedLocks, Waiters};
+use self::Capability::{
+    Audit, Convert, Examine, Fifo, Forgetful, Member, Movable, Observe, SharedLocks, Waiters,
+};
 use crate::presence::Presence;
 use crate::{Fault, Harness, Need};
 
@@ -20,6 +22,7 @@ enum Capability {
     Observe,
     Waiters,
     Convert,
+    Forgetful,
 }
 
 impl Capability {
@@ -33,6 +36,7 @@ impl Capability {
             Observe => facets.observe.is_some(),
             Waiters => facets.waiters.is_some(),
             Convert => facets.convert.is_some(),
+            Forgetful => facets.forgetful.is_some(),
             Fifo => profile.order == Order::Fifo,
             SharedLocks => profile.shared == Declared::Yes || profile.joint_renewal == Declared::Yes,
         }
@@ -75,17 +79,17 @@ const DEPLOYMENTS: &[Deployment] = &[
     deployment("quorum", &[Examine, Movable], COMPOSED),
     deployment("migrating-", &[Examine, SharedLocks], COMPOSED),
     deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters], &[CLOCK, STALL]),
-    deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
-    deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST, Need::PERMITS]),
-    deployment("redis-sentinel", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST, Need::PERMITS, Need::FAILOVER]),
-    deployment("redis-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[Need::READER_LIST, Need::FAILOVER]),
-    deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
-    deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
-    deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
-    deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe, Waiters], &[LINK]),
+    deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS, Need::LOST_WRITES]),
+    deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::PERMITS]),
+    deployment("redis-sentinel", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::PERMITS, Need::FAILOVER]),
+    deployment("redis-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[Need::READER_LIST, Need::FAILOVER]),
+    deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS, Need::LOST_WRITES]),
+    deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
+    deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
+    deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe, Waiters, Forgetful], &[LINK, Need::LOST_WRITES]),
     deployment("record-exact", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST]),
     deployment("record-coarse", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST]),
-    deployment("mysql", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST]),
+    deployment("mysql", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::LOST_WRITES]),
     deployment("mongodb", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST]),
     deployment("mongodb-set", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST, Need::FAILOVER]),
     deployment("k8s", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK]),

@@ -1,4 +1,4 @@
-//! The cases about connections and failovers are proven by a stranger's backend with one mistake each.
+//! The cases about connections, failovers and restarts are proven by a stranger's backend with one mistake each.
 //!
 //! Each defect fails the cases that claim it, for the reason that it is planted for; without a defect they
 //! pass. (The defects in the memory backend are `tests/mutants.rs`.)
@@ -43,6 +43,7 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
         &["but a rival was granted the name"],
     ),
     (Defect::RenewsBeforeReplicating, "StrangerRenewsBeforeReplicating", &["but the name becomes free"]),
+    (Defect::HidesRestarts, "StrangerHidesRestarts", &["must offer `Facets::forgetful`"]),
 ];
 
 /// With and without a defect. More patience only makes the wait for what never comes longer.

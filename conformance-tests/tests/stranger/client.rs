@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use leasehold_core::backend::{Forgetful, Incarnation, LatestIncarnation};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Contention, Durability, Effect,
     ErrorKind, Facets, Grant, Inspection, LeaseBackend, LeaseName, LostCause, PollWaiter, Profile, Record,
@@ -48,6 +49,8 @@ pub(crate) enum Defect {
     GrantsBeforeReplicating,
     /// The server acknowledges a renewal that its replica lacks.
     RenewsBeforeReplicating,
+    /// The server can lose grants, and the client does not report its incarnation.
+    HidesRestarts,
 }
 
 #[derive(Debug)]
@@ -66,6 +69,8 @@ pub(crate) struct Stranger {
     closed: Arc<AtomicBool>,
     context: BackendContext,
     profile: Profile,
+    /// Of a server that can lose grants. Its harness keeps it current.
+    pub(crate) incarnation: Option<Arc<LatestIncarnation>>,
 }
 
 /// Why a call failed, and whether its request had been sent.
@@ -85,7 +90,8 @@ impl Stranger {
             Arc::new(Mutex::new(Line::None)),
             Profile::new("stranger").with_durability(Durability::Replicated),
         );
-        let stranger = Stranger { addr, defect, line, closed: Arc::default(), context, profile };
+        let stranger =
+            Stranger { addr, defect, line, closed: Arc::default(), context, profile, incarnation: None };
         stranger.call("connect", "inspect\tx\t-\t0\t-\t-".to_owned()).await?;
         Ok(stranger)
     }
@@ -275,11 +281,19 @@ impl LeaseBackend for Stranger {
     }
 
     fn facets(&self) -> Facets<'_> {
-        Facets::default()
+        let mut facets = Facets::default();
+        facets.forgetful = self.incarnation.as_ref().map(|_| self as _);
+        facets
     }
 
     async fn close(&self) {
         self.closed.store(true, Ordering::SeqCst);
         *self.line.lock().await = Line::None;
+    }
+}
+
+impl Forgetful for Stranger {
+    fn incarnation(&self, _: &LeaseName) -> Option<Arc<Incarnation>> {
+        self.incarnation.as_ref()?.get()
     }
 }

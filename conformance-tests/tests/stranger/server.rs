@@ -51,6 +51,8 @@ pub(crate) struct State {
     behind: Option<HashMap<String, Record>>,
     /// The operation that is acknowledged without waiting for the replica.
     pub(crate) acknowledges_early: Option<&'static str>,
+    /// What a restart finds.
+    saved: HashMap<String, Record>,
     floor: Option<Token>,
 }
 
@@ -63,6 +65,14 @@ impl State {
         if let Some(records) = self.behind.take() {
             self.records = records;
         }
+    }
+
+    pub(crate) fn save(&mut self) {
+        self.saved = self.records.clone();
+    }
+
+    pub(crate) fn restart(&mut self) {
+        self.records = self.saved.clone();
     }
 
     /// None for what is no request, and for a write that the replica lacks: the connection is closed then.

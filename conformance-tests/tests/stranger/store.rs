@@ -2,9 +2,11 @@
 
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};
+use std::time::Duration;
 
-use leasehold_conformance::{ReplicaSet, Store};
-use leasehold_core::{BackendContext, BackendError, LeaseBackend, async_trait};
+use leasehold_conformance::{LossyServer, ReplicaSet, Store};
+use leasehold_core::backend::{Incarnation, LatestIncarnation};
+use leasehold_core::{BackendContext, BackendError, Clock, LeaseBackend, SystemClock, async_trait};
 
 use super::client::{Defect, Stranger};
 use super::server;
@@ -25,6 +27,7 @@ pub(crate) fn of(defect: Option<Defect>) -> Store {
         .over_tcp(*SERVER, move |context, addr| at(addr, defect, context))
         .reconnecting_with_backoff()
         .with_replica_set(move || async move { Replicated::start(defect) })
+        .with_lossy_server(move || async move { Lossy::start(defect) })
 }
 
 /// A server of its own, whose replica takes over at the same address.
@@ -57,5 +60,48 @@ impl ReplicaSet for Replicated {
 
     async fn replace_primary(&self) -> Result<(), String> {
         self.state.lock().map(|mut state| state.promote_replica()).map_err(|e| e.to_string())
+    }
+}
+
+/// A server of its own, which has only the saved records after a restart.
+struct Lossy {
+    server: Replicated,
+    incarnation: Arc<LatestIncarnation>,
+    defect: Option<Defect>,
+}
+
+impl Lossy {
+    fn start(defect: Option<Defect>) -> Result<Self, String> {
+        let lossy = Lossy { server: Replicated::start(None)?, incarnation: Arc::default(), defect };
+        lossy.become_process("first", Duration::from_secs(3600));
+        Ok(lossy)
+    }
+
+    fn become_process(&self, process: &str, uptime: Duration) {
+        let now = SystemClock.now();
+        let mut incarnation = Incarnation::new(process, SystemClock.unix_micros() / 1000, now..now);
+        incarnation.uptime = uptime;
+        self.incarnation.set(incarnation);
+    }
+}
+
+#[async_trait]
+impl LossyServer for Lossy {
+    async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let mut client = Stranger::connect(self.server.addr, None, context).await?;
+        client.incarnation =
+            (self.defect != Some(Defect::HidesRestarts)).then(|| Arc::clone(&self.incarnation));
+        Ok(Arc::new(client))
+    }
+
+    async fn checkpoint(&self) -> Result<(), String> {
+        self.server.state.lock().map(|mut state| state.save()).map_err(|e| e.to_string())
+    }
+
+    async fn restart(&self) -> Result<(), String> {
+        let mut state = self.server.state.lock().map_err(|e| e.to_string())?;
+        state.restart();
+        self.become_process("second", Duration::ZERO);
+        Ok(())
     }
 }
