@@ -187,33 +187,6 @@ impl<'a> Campaign<'a> {
         self.has_seen_enough.store(true, Ordering::Release);
     }
 
-    /// Whether the fence has refused a write, so far or within a ttl: by then every holder has been told of a loss.
-    fn refuses_a_write(&self) -> bool {
-        let until = boot_now() + TTL;
-        while !self.scratch.read("log").contains(judge::REFUSED) {
-            if boot_now() >= until {
-                return false;
-            }
-            std::thread::sleep(TTL / 20);
-        }
-        true
-    }
-
-    /// Makes the store forget its grants, and repeats that until some holder has written late. That takes a successor who is
-    /// faster than the holder's next renewal, and seven faults in a row were seen without one.
-    pub(crate) fn until_a_late_write(&self, mut forget: impl FnMut() -> StoreFault) -> StoreFault {
-        /// Repetitions for one fault of the plan.
-        const MORE_MAX: usize = 3;
-        let mut fault = forget();
-        for _ in 0..MORE_MAX {
-            if self.is_short() || self.refuses_a_write() || self.is_over() {
-                break;
-            }
-            self.note(std::mem::replace(&mut fault, forget()));
-        }
-        fault
-    }
-
     /// Notes what was done to the store.
     pub(crate) fn note(&self, fault: StoreFault) {
         self.store_faults.lock().expect("nobody panics with it").push(fault);

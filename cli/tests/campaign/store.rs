@@ -127,7 +127,7 @@ pub(crate) struct StoreFault {
     pub(crate) ends_leases: bool,
     /// Who connects meanwhile finds nobody.
     pub(crate) is_down: bool,
-    /// The store has forgotten its leases: it may grant a name whose holder was not told yet.
+    /// The store has forgotten its leases, and no recovery delay covers that: it may grant a name whose holder was not told yet.
     pub(crate) forgets: bool,
 }
 

@@ -33,6 +33,8 @@ pub(crate) trait Setup: Sync + Sized {
     const REFUSES_A_TWIN: bool = false;
     /// What [`Damage::Full`] does to a read lock.
     const READER_WHEN_FULL: Expected = Expected::Kept;
+    /// Whether clients that were connected wait for the holders that [`Damage::Wiped`] has made it forget.
+    const DELAYS_AFTER_A_WIPE: bool = false;
     /// What [`Setup::damage`] can do.
     const DAMAGES: &[Damage];
 

@@ -74,6 +74,7 @@ fn damage(servers: &[RedisServer], what: Damage, restart: impl FnOnce(Keep), mea
 /// A new primary has no replica to wait for until the old one is back.
 impl Setup for RedisSentinels {
     const HAS_MAJORITY: bool = false;
+    const DELAYS_AFTER_A_WIPE: bool = true;
     const DAMAGES: &[Damage] = DAMAGES;
 
     fn launch() -> Self {
@@ -127,6 +128,7 @@ impl Setup for RedisSentinels {
 
 impl Setup for RedisCluster {
     const HAS_MAJORITY: bool = false;
+    const DELAYS_AFTER_A_WIPE: bool = true;
     const DAMAGES: &[Damage] = DAMAGES;
 
     fn launch() -> Self {

@@ -20,7 +20,7 @@ const NAMES: usize = 6;
 
 const KILLED: &str = "primary killed";
 const FROZEN: &str = "primary frozen until it was replaced";
-const LAGGING: &str = "failover to a replica that lags";
+const LAGGING: &str = "planned failover to a replica that lags";
 const SWITCHED: &str = "manual failover";
 const MOVED: &str = "slot moved";
 const WITH_SENTINELS: [&str; 3] = [KILLED, FROZEN, LAGGING];
@@ -54,10 +54,11 @@ fn assert_holders_were_met(outcome: &Outcome, faults: &[&str]) {
     assert!(outcome.is_short || met.iter().all(|met| *met >= 3), "{faults:?} met {met:?} holders");
 }
 
-/// Asynchronous replication: a failover may forget grants, and the fence has to refuse their holders.
+/// Replication is asynchronous, and a killed primary takes its last grants with it. Jobs may overlap only while an old primary
+/// still accepts writes, and the fence has to refuse them then.
 impl Store for RedisSentinels {
-    /// Without the Sentinel that leads the planned failovers. Clients that know it pause their writes for most of a ttl,
-    /// so a forgotten holder has nearly always stopped before its successor starts.
+    /// Without the Sentinel that leads the planned failovers. Clients that know it pause their writes,
+    /// and the old primary would get none.
     fn url(&self) -> String {
         RedisSentinels::url(self).replace(&format!("{},", self.addrs()[0]), "")
     }
@@ -75,7 +76,7 @@ impl Store for RedisSentinels {
             let old = self.primary();
             let replica =
                 self.servers().iter().find(|server| server.port() != old.port()).expect("a replica");
-            if what == LAGGING {
+            if what != FROZEN {
                 // It cannot log in again, so every lease that it knows expires.
                 replica.must(["CONFIG", "SET", "masterauth", "wrong"]);
                 replica.must(["CLIENT", "KILL", "TYPE", "master"]);
@@ -84,10 +85,10 @@ impl Store for RedisSentinels {
             let from = boot_now();
             if what == LAGGING {
                 self.fail_over();
-                replica.must(["CONFIG", "SET", "masterauth", ""]);
             } else {
                 take_down(old, what, || assert_eq!(self.primary().port(), replica.port()));
             }
+            replica.must(["CONFIG", "SET", "masterauth", ""]);
             // Until then there are two primaries.
             old.wait_linked();
             StoreFault {
@@ -97,19 +98,15 @@ impl Store for RedisSentinels {
                 backoff: Duration::ZERO,
                 ends_leases: true,
                 is_down: true,
-                forgets: true,
+                forgets: what != KILLED,
             }
         };
-        campaign.sabotage(&WITH_SENTINELS, &WITH_SENTINELS, PAUSE, |what, _| match what {
-            LAGGING => campaign.until_a_late_write(|| fail_over(what)),
-            _ => fail_over(what),
-        });
+        campaign.sabotage(&WITH_SENTINELS, &WITH_SENTINELS, PAUSE, |what, _| fail_over(what));
     }
 
     fn assert_dangers(&self, outcome: &Outcome) {
         assert_holders_were_met(outcome, &WITH_SENTINELS);
         println!("  {} late writes, all refused by the fence", outcome.refused);
-        assert!(outcome.is_short || outcome.refused > 0, "no failover forgot a holder");
     }
 }
 
@@ -150,7 +147,7 @@ impl Store for RedisCluster {
 
 #[test]
 #[ignore = "a campaign of minutes: `cargo xtask test failovers`"]
-fn with_sentinels_the_fence_refuses_every_holder_that_a_failover_forgot() {
+fn with_sentinels_jobs_overlap_only_beside_an_old_primary() {
     Campaign::new(&RedisSentinels::start(&options(), 1, DOWN_AFTER).expect("servers")).run();
 }
 

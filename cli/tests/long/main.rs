@@ -6,6 +6,8 @@ mod campaign;
 mod clusters;
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../forgetting/mod.rs"]
+mod forgetting;
 #[path = "../incident/mod.rs"]
 mod incident;
 #[cfg(feature = "postgres")]
@@ -31,6 +33,7 @@ mod pipelines_page;
 mod postgres;
 mod primitives;
 mod record_stores;
+mod recovery;
 mod redis;
 mod released;
 mod restore;

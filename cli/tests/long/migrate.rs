@@ -239,7 +239,7 @@ fn a_seal_that_a_restart_lost_is_reported() {
     let server = RedisOptions::new().persistence(Persistence::Snapshot).start().expect("a server");
     let (old, new) = (server.url(), format!("sqlite://{}", bench.path("b.db")));
     let migrate = |action| bench.ran(&["migrate", action, "--from", &old, "--to", &new]);
-    let stranger = || bench.ran(&["--store", &old, "run", "j", "true"]).code;
+    let stranger = || bench.ran(&["--store", &old, "run", "--ttl=3s", "j", "true"]).code;
     assert_eq!(migrate("start").code, 0);
     server.must(["SAVE"]);
     let finished = migrate("finish");

@@ -10,8 +10,9 @@ use crate::common::{Bench, finish};
 
 #[track_caller]
 fn token(bench: &Bench, url: &str) -> u64 {
-    let ran =
-        bench.ran(&["--op-timeout", "20s", "run", "--store", url, "job", "-c", "echo $LEASEHOLD_TOKEN"]);
+    // A restarted Redis grants nothing for one TTL.
+    let job = ["run", "--ttl=6s", "--store", url, "job", "-c", "echo $LEASEHOLD_TOKEN"];
+    let ran = bench.ran(&[&["--op-timeout", "20s"], &job[..]].concat());
     ran.stdout.trim().parse().unwrap_or_else(|_| panic!("{ran:?}"))
 }
 

@@ -2,8 +2,8 @@
 //! the server; the way to it is cut for less and for more than the ttl, its scripts are flushed, and it is
 //! started again with its data and without.
 //!
-//! A server that lost its data may grant a name whose holder has not been told yet: until that holder's next
-//! renewal the fence at the resource is what excludes it. Everything else overlaps nowhere.
+//! A new run takes an emptied local server for a new one, and may get a name whose holder has not been told yet. Until that
+//! holder's next renewal the fence at the resource is what excludes it. Everything else overlaps nowhere.
 
 #![cfg(feature = "redis")]
 
@@ -120,10 +120,7 @@ impl Store for Redis {
     }
 
     fn disturb(&self, campaign: &Campaign<'_>) {
-        campaign.sabotage(&EACH, BLOCK, (60, 130), |what, rng| match what {
-            RestartWithout => campaign.until_a_late_write(|| self.carry_out(what, rng)),
-            _ => self.carry_out(what, rng),
-        });
+        campaign.sabotage(&EACH, BLOCK, (60, 130), |what, rng| self.carry_out(what, rng));
     }
 
     fn assert_dangers(&self, outcome: &Outcome) {
@@ -141,10 +138,7 @@ impl Store for Redis {
             match what {
                 Silent(LongCut | LongFreeze) => lost_to_long += seen.lost,
                 // A short hold may end before its holder is told: chance in a short campaign.
-                RestartWithout => {
-                    let late = seen.lost.min(outcome.refused);
-                    assert!(is_short || late >= 1, "{what:?}: nobody was late");
-                }
+                RestartWithout => assert!(is_short || seen.lost >= 1, "{what:?} forgot no holder"),
                 _ => {
                     lived += seen.lived;
                     assert!(is_short || seen.lived >= 2, "{} holders lived through {what:?}", seen.lived);

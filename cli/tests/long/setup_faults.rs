@@ -133,6 +133,7 @@ async fn newcomer_is_granted(url: &str, watchdog: &Watchdog) -> bool {
 fn once<S: Setup>(fault: Fault, mode: Mode, network: &Network) {
     let expected = match (fault, mode) {
         (Fault::Servers(Damage::Full), Mode::Shared) => S::READER_WHEN_FULL,
+        (Fault::Servers(Damage::Wiped), _) if S::DELAYS_AFTER_A_WIPE => Expected::Lost,
         _ => fault.expected(),
     };
     let (setup, runtime, watchdog) =

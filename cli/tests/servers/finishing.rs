@@ -269,7 +269,11 @@ fn a_demoted_redis_primary_is_waited_out_and_a_replica_is_still_a_mistake() {
     let began = Instant::now();
     scene.exits_with(78, "plain", scene.start("plain", &["run", "j", "true"]));
     assert!(began.elapsed() < Duration::from_secs(5), "a first connection is not retried");
-    let patient = [("wait", &["run", "-w", "1h", "a", "true"][..]), ("elect", &["elect", "b", "true"])];
+    // The promotion delays them by one TTL.
+    let patient = [
+        ("wait", &["run", "--ttl=4s", "-w", "1h", "a", "true"][..]),
+        ("elect", &["elect", "--ttl=4s", "b", "true"]),
+    ];
     let patient = patient.map(|(log, args)| (log, scene.start(log, args)));
     let short = scene.start("short", &["--op-timeout", "1s", "run", "-w", "2s", "j", "true"]);
     scene.exits_with(78, "short", short);

@@ -2,6 +2,8 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../forgetting/mod.rs"]
+mod forgetting;
 #[path = "../incident/mod.rs"]
 mod incident;
 
@@ -24,6 +26,7 @@ mod passing_errors;
 mod quorum;
 mod reading;
 mod record_cli;
+mod recovery;
 mod redis_urls;
 mod round_trips;
 mod scans;

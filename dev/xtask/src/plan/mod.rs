@@ -125,7 +125,7 @@ pub(crate) const PLAN: &[Part] = &[
     ]).by(parts::versions),
     part("failovers", AllSetups, 40, "chaos tests on each cluster while servers fail over", &[
         // As in `campaigns`: beside another, a reconnect can outlast a lease that only faults may end.
-        Row { args: "--test-threads=1", ..ignored(&["cli/long/failovers cli/long/rounds_etcd_cluster cli/long/rounds_postgres cli/long/rounds_zk"], Alone) },
+        Row { args: "--test-threads=1", ..ignored(&["cli/long/failovers cli/long/recovery cli/long/rounds_etcd_cluster cli/long/rounds_postgres cli/long/rounds_zk"], Alone) },
     ]),
     part("partitions", AllSetups, 40, "chaos tests on each cluster while the network fails; needs root", &[
         ignored(&["cli/long/partitions"], Alone),
