@@ -2,6 +2,8 @@
 
 #[path = "../common/mod.rs"]
 mod common;
+#[path = "../forgetting/mod.rs"]
+mod forgetting;
 #[path = "../incident/mod.rs"]
 mod incident;
 

@@ -272,3 +272,9 @@ fn a_recipe_of_the_library_waits_or_is_unavailable() {
     assert_eq!(skipped, 2, "only the second run of the period and of the key");
     assert!(crashed.elapsed() >= TTL);
 }
+
+/// The quickest of the chaos tests. `cargo xtask test failovers` has the others.
+#[test]
+fn no_jobs_overlap_after_a_restart_of_redis() {
+    assert_eq!(crate::forgetting::overlaps_after_a_restart_of_redis(""), [""; 0]);
+}
