@@ -159,6 +159,7 @@ impl LeaseBackend for EtcdBackend {
         facets.last_grants = Some(self);
         facets.convert = Some(self);
         facets.waiters = Some(self);
+        facets.checks_rivals = true;
         facets
     }
 

@@ -197,6 +197,28 @@ impl RecordStore for Collection {
         Ok((written(&counts, body), is_unchanged.then_some(last)))
     }
 
+    /// Confirms that `meta` is unchanged, and that the record before it is absent.
+    async fn write_then_read_many(
+        &mut self,
+        key: &str,
+        expected: Option<&str>,
+        body: &Body,
+        then: &[String],
+    ) -> Result<(Written, Vec<Reading>), StoreError> {
+        let last = self.link.meta.lock().clone();
+        let (Some(last), Some([other])) = (last, then.strip_suffix(&[META.to_owned()])) else {
+            return Ok((self.write(key, expected, body).await?, Vec::new()));
+        };
+        let version = last.found.as_ref().map(|(version, _)| version.as_str());
+        // The reply has only the sum of the matches. `other` counts twice, so that it cannot make up for a changed `meta`.
+        let looks = [commands::look(META, version), commands::look(other, None), commands::look(other, None)];
+        let counts =
+            self.update([commands::swap(key, expected, body)].into_iter().chain(looks).collect()).await?;
+        let is_confirmed = counts.changed == 1 && counts.matched == 1 + usize::from(version.is_some());
+        let readings = if is_confirmed { vec![Reading::new(None, last.now_us), last] } else { Vec::new() };
+        Ok((written(&counts, body), readings))
+    }
+
     async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
         let largest = records.iter().map(|record| record.body.bytes.len()).max().unwrap_or(0);
         let mut replaced = 0;

@@ -259,11 +259,23 @@ impl RecordStore for Table {
         body: &Body,
         then: &str,
     ) -> Result<(Written, Option<Reading>), StoreError> {
+        let (written, mut readings) =
+            self.write_then_read_many(key, expected, body, &[then.to_owned()]).await?;
+        Ok((written, readings.pop()))
+    }
+
+    async fn write_then_read_many(
+        &mut self,
+        key: &str,
+        expected: Option<&str>,
+        body: &Body,
+        then: &[String],
+    ) -> Result<(Written, Vec<Reading>), StoreError> {
         // The write has committed before the read takes its snapshot.
-        let (write, keys) = (self.write_sql(key, expected, body, &literal(&body.bytes)), [then.to_owned()]);
-        let sql = format!("{write}; {}", self.select_sql(&keys));
+        let write = self.write_sql(key, expected, body, &literal(&body.bytes));
+        let sql = format!("{write}; {}", self.select_sql(then));
         if PACKET_OVERHEAD + sql.len() > self.packet_bytes_max.min(TEXT_MAX) {
-            return Ok((self.write(key, expected, body).await?, None));
+            return Ok((self.write(key, expected, body).await?, Vec::new()));
         }
         let mut results = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_many(&mut self.connection);
         let written = match results.try_next().await {
@@ -272,7 +284,7 @@ impl RecordStore for Table {
             Ok(_) => {
                 return Err(StoreError::unknown(ErrorKind::Other, "the server did not report the write"));
             }
-            Err(error) if is_conflict(&error) => return Ok((Written::Conflict, None)),
+            Err(error) if is_conflict(&error) => return Ok((Written::Conflict, Vec::new())),
             Err(error) => return Err(of_statement(error)),
         };
         let mut rows = Vec::new();
@@ -280,9 +292,9 @@ impl RecordStore for Table {
             match results.try_next().await {
                 Ok(Some(Either::Right(row))) => rows.push(<Row as FromRow<'_, MySqlRow>>::from_row(&row)?),
                 Ok(Some(Either::Left(_))) => {}
-                Ok(None) => return Ok((written, readings(rows, &keys).ok().and_then(|mut all| all.pop()))),
+                Ok(None) => return Ok((written, readings(rows, then).unwrap_or_default())),
                 // A refusal of the read must not pass for one of the write.
-                Err(error) if number(&error).is_some() => return Ok((written, None)),
+                Err(error) if number(&error).is_some() => return Ok((written, Vec::new())),
                 Err(error) => return Err(error.into()),
             }
         }

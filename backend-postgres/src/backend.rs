@@ -185,6 +185,7 @@ impl LeaseBackend for PostgresBackend {
         facets.fenced = Some(self);
         facets.examine = Some(self);
         facets.grants_permits = self.store.has_modes();
+        facets.checks_rivals = true;
         facets.member = Some(self);
         facets.movable = Some(self);
         facets.sweep = Some(self);

@@ -84,6 +84,22 @@ const FRAGMENTS: &[(&str, &str)] = &[
          | CASE WHEN extract(epoch FROM now()) BETWEEN 0 AND 4503599627 \
          THEN (extract(epoch FROM now()) * 1000000)::bigint ELSE 0 END) END",
     ),
+    // For the `RETURNING` of a grant: the name has no permits. The snapshot can be older than its limit and its first permit, but
+    // the grant of that permit has then marked the row since this transaction began.
+    (
+        "{has_no_permits}",
+        "(coalesce(l.revoked_at < now(), true) AND NOT EXISTS (SELECT FROM leasehold.fence_values AS v \
+         WHERE v.name = 'leasehold:limit/' || $1 AND v.key = 'limit'))",
+    ),
+    // Follows the grant of permits, and returns a row if the lock of `semaphore.name` is free. It locks and marks that name's row, so a
+    // grant of the lock either precedes it and is seen, or follows its commit and sees the mark.
+    (
+        "{mark_lock}",
+        "INSERT INTO leasehold.leases AS k (name, token, token_at, expires_at, acquired_at, revoked_at) \
+         SELECT name, 1, now(), 'epoch', now(), clock_timestamp() FROM semaphore \
+         ON CONFLICT (name) DO UPDATE SET revoked_at = clock_timestamp() \
+         WHERE k.format = 1 AND k.expires_at <= clock_timestamp() RETURNING k.name",
+    ),
     ("{limit}", "SELECT v.value FROM leasehold.fence_values AS v WHERE v.name = $12 AND v.key = 'limit'"),
     ("{is_live e}", "e BETWEEN {now_ms}::text AND ({now_ms} + {entry_ms_max})::text"),
     // No queue entry lives this long. One that expires later was written before the server's clock stepped back.

@@ -212,6 +212,7 @@ statements! {
     raise_epoch = "sql/raise_epoch.sql",
     raise_floor = "sql/raise_floor.sql",
     raise_floor_while = "sql/raise_floor_while.sql",
+    mark_lock = "sql/mark_lock.sql",
     reacquire = "sql/reacquire.sql",
     reap = "sql/reap.sql",
     release = "sql/release.sql",

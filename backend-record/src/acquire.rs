@@ -6,12 +6,15 @@
 
 use std::time::Duration;
 
+use leasehold_core::backend::Rival;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseName, Mode, Token, TokenError,
+    AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseName, Mode, Semaphore, Token,
+    TokenError, Write,
 };
 
 use crate::call::Call;
-use crate::format::{META, Meta, StoredToken};
+use crate::format::{Data, Lease, META, Meta, StoredToken, Values};
+use crate::lease::Seen;
 use crate::queue::State;
 
 /// A nearer client can take and free a name between every read and write of a distant one. After this many such grants the
@@ -60,7 +63,7 @@ impl Call<'_> {
             let (found, clock_us) = (seen.record.clone(), seen.clock_us(client));
             let decided = seen.readers.acquire(found, &request, seen.now, clock_us, meta.floor());
             let (attempt, write) = decided.map_err(|error| self.no_token(error))?;
-            let Attempt::Granted(grant) = &attempt else { return self.refusal(attempt, was_written) };
+            let Attempt::Granted(mut grant) = attempt else { return self.refusal(attempt, was_written) };
             // Readers adopt a joint token as soon as they see it, so it must never come from a delayed create.
             if request.is_joint && seen.slot.version.is_none() {
                 self.vacate(&mut seen).await?;
@@ -70,10 +73,11 @@ impl Call<'_> {
             let is_repeated = own == Some(grant.token);
             seen.slot.data.is_pending = request.is_joint && !(is_confirmed && is_repeated);
             seen.slot.data.guessed_by = (was_blind && fresh.is_none() && own.is_none()).then_some(client.id);
-            let (true, after) = self.apply_then(&mut seen, write, Some(META)).await? else { continue };
+            let Some((after, is_unrivalled)) = self.write_grant(&request, &mut seen, write).await? else {
+                continue;
+            };
 
             was_written = true;
-            let after = self.meta_from(after).await?;
             let is_overtaken = match is_repeated || request.is_joint {
                 true => after.floor != meta.floor && after.may_have_missed(grant.token, was_blind),
                 false => Some(grant.token) <= after.floor(),
@@ -93,8 +97,40 @@ impl Call<'_> {
             }
             let state = State { lease: seen, queue };
             self.conclude(&request, grant.token, state, after, !request.is_joint).await?;
-            return Ok(attempt);
+            grant.is_unrivalled = is_unrivalled;
+            return Ok(Attempt::Granted(grant));
         }
+    }
+
+    /// Writes a grant, unless the record has changed. Returns `meta` as it is after that, and whether the rival is absent.
+    pub(crate) async fn write_grant(
+        &mut self,
+        request: &AcquireRequest,
+        seen: &mut Seen,
+        write: Write,
+    ) -> Result<Option<(Meta, bool)>, BackendError> {
+        // Where it takes a request of its own, the caller may as well send that.
+        let rival = request.rival.as_ref().filter(|_| self.client.options.keys_per_read > 1);
+        let key = |rival: &Rival| match rival {
+            Rival::Lock(name) => Lease::key(name),
+            Rival::Permits(_) => Values::key(&rival.stored_name()),
+        };
+        let keys: Vec<String> = rival.map(key).into_iter().chain([META.to_owned()]).collect();
+        let (true, mut raw) = self.apply_then(seen, write, &keys).await? else { return Ok(None) };
+        if raw.is_empty() {
+            raw = self.read_many(keys).await?;
+        }
+        let meta = self.meta_from(raw.pop()).await?;
+        let is_unrivalled = match rival {
+            None => false,
+            Some(Rival::Lock(name)) => {
+                self.judge(name, raw.pop()).is_ok_and(|lock| lock.live().is_none() && lock.vanished.is_none())
+            }
+            Some(Rival::Permits(_)) => self
+                .decode::<Values>(raw.pop())
+                .is_ok_and(|limit| !limit.data.values.contains_key(Semaphore::LIMIT_KEY)),
+        };
+        Ok(Some((meta, is_unrivalled)))
     }
 
     /// As [`Call::examine`], after any pause that another call has asked for.

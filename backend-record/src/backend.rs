@@ -167,6 +167,7 @@ impl LeaseBackend for RecordBackend {
         facets.observe = Some(self);
         facets.convert = Some(self);
         facets.pause = Some(client);
+        facets.checks_rivals = true;
         facets.waiters = client.options.has_queue.then_some(client);
         if client.options.can_list {
             facets.admin = Some(client);

@@ -425,15 +425,15 @@ impl Call<'_> {
 
     /// Writes `slot.data` if the record is unchanged, and returns whether it did. The slot then has the new version.
     pub(crate) async fn swap<T: Data>(&mut self, slot: &mut Slot<T>) -> Result<bool, BackendError> {
-        Ok(self.swap_then(slot, None).await?.0)
+        Ok(self.swap_then(slot, &[]).await?.0)
     }
 
-    /// As [`Call::swap`]. Also returns the record `then` as it is after the write, if the store reads it in the same request.
+    /// As [`Call::swap`]. Also returns the records `then` as they are after the write, if the store reads them in the same request.
     pub(crate) async fn swap_then<T: Data>(
         &mut self,
         slot: &mut Slot<T>,
-        then: Option<&'static str>,
-    ) -> Result<(bool, Option<Raw>), BackendError> {
+        then: &[String],
+    ) -> Result<(bool, Vec<Raw>), BackendError> {
         let (context, sent) = (&self.client.context, self.client.context.now());
         let written = self.write(slot, then).await?;
         if !written.0 {
@@ -451,8 +451,8 @@ impl Call<'_> {
     pub(crate) async fn write<T: Data>(
         &mut self,
         slot: &mut Slot<T>,
-        then: Option<&'static str>,
-    ) -> Result<(bool, Option<Raw>), BackendError> {
+        then: &[String],
+    ) -> Result<(bool, Vec<Raw>), BackendError> {
         let (body, most) = (format::encode(&slot.key, &slot.data), self.client.options.record_bytes_max);
         if body.bytes.len() > most {
             let message = format!(
@@ -464,27 +464,32 @@ impl Call<'_> {
         }
         let (write_id, effect, context) = (body.id.clone(), self.effect, &self.client.context);
         let sent = context.now();
-        let write = Arc::new((slot.key.clone(), slot.version.clone(), body));
+        let write = Arc::new((slot.key.clone(), slot.version.clone(), body, then.to_vec()));
         let written = self.send(Does::Write, move |store| {
             let write = Arc::clone(&write);
             Box::pin(async move {
                 let (key, expected, body) = (write.0.as_str(), write.1.as_deref(), &write.2);
-                match then {
-                    Some(then) => store.write_then_read(key, expected, body, then).await,
-                    None => store.write(key, expected, body).await.map(|written| (written, None)),
+                match &write.3[..] {
+                    [] => store.write(key, expected, body).await.map(|written| (written, Vec::new())),
+                    [then] => {
+                        let (written, reading) = store.write_then_read(key, expected, body, then).await?;
+                        Ok((written, Vec::from_iter(reading)))
+                    }
+                    then => store.write_then_read_many(key, expected, body, then).await,
                 }
             })
         });
-        if let (Written::Done(version), reading) = written.await? {
+        if let (Written::Done(version), mut readings) = written.await? {
             (slot.version, slot.write_id) = (Some(version), write_id);
-            let raw = then.zip(reading).map(|(key, reading)| {
+            readings.truncate(if readings.len() == then.len() { then.len() } else { 0 });
+            let raw = then.iter().zip(readings).map(|(key, reading)| {
                 let timing = Timing { sent, replied: context.now(), store_us: reading.now_us };
-                Raw { key: key.to_owned(), found: reading.found, timing, foreign: reading.foreign }
+                Raw { key: key.clone(), found: reading.found, timing, foreign: reading.foreign }
             });
-            return Ok((true, raw));
+            return Ok((true, raw.collect()));
         }
         self.effect = effect;
-        Ok((false, None))
+        Ok((false, Vec::new()))
     }
 
     /// A record takes one write per round trip, so rivals spread out over as many.

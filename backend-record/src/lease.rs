@@ -206,7 +206,7 @@ impl Call<'_> {
 
     /// Applies `write` if the record is unchanged, and returns whether it did.
     pub(crate) async fn apply(&mut self, seen: &mut Seen, write: Write) -> Result<bool, BackendError> {
-        Ok(self.apply_then(seen, write, None).await?.0)
+        Ok(self.apply_then(seen, write, &[]).await?.0)
     }
 
     /// As [`Call::apply`], with the reading of [`Call::swap_then`].
@@ -214,11 +214,11 @@ impl Call<'_> {
         &mut self,
         seen: &mut Seen,
         write: Write,
-        then: Option<&'static str>,
-    ) -> Result<(bool, Option<Raw>), BackendError> {
+        then: &[String],
+    ) -> Result<(bool, Vec<Raw>), BackendError> {
         let record = match write {
-            Write::Nothing => return Ok((true, None)),
-            Write::Remove(_) => return Ok((self.vacate(seen).await?, None)),
+            Write::Nothing => return Ok((true, Vec::new())),
+            Write::Remove(_) => return Ok((self.vacate(seen).await?, Vec::new())),
             Write::Put(record) => record,
         };
         seen.put(record);

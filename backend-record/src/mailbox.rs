@@ -148,7 +148,7 @@ impl Mailboxes {
             slot.data.entries.push(Entry::of_renewal(reader, start_id, read.store_us, lasts));
         }
         self.anchors.insert(start_id, read.sent);
-        let round_trips = match call.write(&mut slot, None).await {
+        let round_trips = match call.write(&mut slot, &[]).await {
             // A carrier needs a read and a write. If none comes, this call is the next one.
             Ok((true, _)) => {
                 self.misses = MISSES_MAX;

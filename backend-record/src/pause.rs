@@ -100,7 +100,7 @@ impl Call<'_> {
             pauses
                 .insert(0, Pause { id, lock, stamp_us: read.store_us, length_us: length.as_micros() as u64 });
             pauses.truncate(STORED_MAX);
-            if self.write(&mut meta, None).await?.0 {
+            if self.write(&mut meta, &[]).await?.0 {
                 client.pauses.lock().by_id.insert(id, Known { lock, until: read.sent + length, is_own });
                 return Ok(true);
             }

@@ -9,7 +9,7 @@ use leasehold_core::{
 };
 
 use crate::call::Call;
-use crate::format::{Lease, META, Meta};
+use crate::format::{Lease, Meta};
 use crate::lease::Seen;
 use crate::queue::State;
 
@@ -81,10 +81,11 @@ impl Call<'_> {
             seen.restart(owner);
             let lease = &mut seen.slot.data;
             (lease.is_pending, lease.is_created, lease.guessed_by) = (is_first, !exists, None);
-            let (true, after) = self.apply_then(&mut seen, write, Some(META)).await? else { continue };
+            let Some((after, is_unrivalled)) = self.write_grant(request, &mut seen, write).await? else {
+                continue;
+            };
 
             was_written = true;
-            let after = self.meta_from(after).await?;
             // A delayed write may have revived readers that a migration took for expired.
             let has_missed = after.floor != meta.floor && after.may_have_missed(grant.token, false);
             if has_missed && !is_repeated {
@@ -96,6 +97,7 @@ impl Call<'_> {
             }
             let is_plain = seen.readers.readers.len() == 1;
             self.conclude(request, grant.token, State { lease: seen, queue }, after, is_plain).await?;
+            grant.is_unrivalled = is_unrivalled;
             return Ok(Attempt::Granted(grant));
         }
     }

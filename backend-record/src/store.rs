@@ -44,7 +44,7 @@ pub enum Change {
 /// | `delete` | `gc` |
 /// | `read_many`, with `Options::keys_per_read` | fewer requests for waiters, readers and semaphores |
 /// | `replace_many`, with `Options::keys_per_write` | two requests for a batch of renewals |
-/// | `write_then_read` | two requests for an acquire |
+/// | `write_then_read`, and `write_then_read_many` beside `read_many` | two requests for an acquire |
 /// | `read_durably`, with `Options::has_early_visibility` | safety in a crash, if reads can return a write before its flush |
 /// | `is_crowded`; `is_overcrowded`, with `Options::has_connection_limit` | waiters that leave connections to others |
 /// | `watch`, with `Options::can_watch` | notifications instead of polling |
@@ -84,6 +84,22 @@ pub trait RecordStore: Send + 'static {
     ) -> Result<(Written, Option<Reading>), StoreError> {
         let _ = then;
         Ok((self.write(key, expected, body).await?, None))
+    }
+
+    /// As [`write_then_read`](Self::write_then_read), with one reading for each key of `then`, or none at all. It is called only
+    /// with [`Options::keys_per_read`](crate::Options::keys_per_read) above one, for the grant of a name that may have permits.
+    ///
+    /// # Errors
+    /// As [`write_then_read`](Self::write_then_read).
+    async fn write_then_read_many(
+        &mut self,
+        key: &str,
+        expected: Option<&str>,
+        body: &Body,
+        then: &[String],
+    ) -> Result<(Written, Vec<Reading>), StoreError> {
+        let _ = then;
+        Ok((self.write(key, expected, body).await?, Vec::new()))
     }
 
     /// Reads up to [`Options::keys_per_read`](crate::Options::keys_per_read) records, either from one snapshot or in the order

@@ -134,6 +134,7 @@ impl LeaseBackend for ZkBackend {
         facets.last_grants = Some(self);
         facets.convert = Some(self);
         facets.waiters = Some(self);
+        facets.checks_rivals = true;
         facets
     }
 

@@ -8,7 +8,7 @@ use crate::cases::{
     admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, detached,
     expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate, mixed_permits,
     model, movable, mutex, name, observe, order, passing, permits, prefix, reader_list, readers, release,
-    renew, revoke, semaphore, shared, skew, store_rules, wait, waiters,
+    renew, revoke, rivals, semaphore, shared, skew, store_rules, wait, waiters,
 };
 use crate::{Case, Fault, Need};
 
@@ -499,6 +499,14 @@ pub const CASES: &[Case] = cases! {
         => mixed_permits::emulating_callers_share_limit_and_queue;
     "semaphore/mixed_contention_keeps_the_limit" needs [Fenced, Need::PERMITS] proven_by [PermitsIgnoreHolders]
         => mixed_permits::mixed_contention_keeps_the_limit;
+    "semaphore/lock_and_permits_exclude_each_other" needs [Fenced] proven_by [RivalIsNeverSeen]
+        => rivals::lock_and_permits_exclude_each_other;
+    "semaphore/readers_and_permits_exclude_each_other" needs [Fenced] proven_by [RivalIsNeverSeen]
+        => rivals::readers_and_permits_exclude_each_other;
+    "semaphore/lock_and_permits_take_turns" needs [Fenced] proven_by [RivalIsNeverSeen]
+        => rivals::lock_and_permits_take_turns;
+    "semaphore/lock_and_permits_contend" needs [Fenced] proven_by [RivalIsNeverSeen]
+        => rivals::lock_and_permits_contend;
     "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderKeepsItsLongerTtl]
         => shared::readers_and_writers_exclude_each_other;
     "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]

@@ -31,6 +31,7 @@ pub use crate::contract::profile::{
 };
 pub use crate::contract::request::{
     AcquireRequest, Admission, Attempt, Claim, Grant, Mode, ReleaseRequest, RenewAnswer, Renewal, Revoke,
+    Rival,
 };
 pub use crate::contract::sweep::{StoreClock, Sweep, SweepPage, SweepRequest, SweepScope};
 pub use crate::contract::waiters::ListWaiters;

@@ -287,6 +287,8 @@ mutants! {
     PausedWaiterNeverRejoins,
     /// A client emulates the modes that its store has.
     ModesAreEmulated,
+    /// A client takes every grant for one without a holder of the other kind.
+    RivalIsNeverSeen,
 
     // The holder's side, in client, guard and watchdog.
     /// The deadline is counted from the reply.

@@ -21,6 +21,7 @@ use crate::lease::adopt::Adopted;
 use crate::lease::pool::Freshness;
 use crate::lease::recent::REUSE_FOR;
 use crate::lease::record::KeyRecord;
+use crate::lease::rival;
 use crate::lease::shared_lease::{Slot, seconds};
 use crate::lease::table::Entry;
 use crate::lease::tokens::Known;
@@ -32,8 +33,12 @@ const OP: &str = "acquire";
 
 /// What an attempt's transaction came to.
 enum Tried {
-    /// The token, and the revision that created the key.
-    Granted(Token, i64),
+    /// `revision` has created the key.
+    Granted {
+        token: Token,
+        revision: i64,
+        is_unrivalled: bool,
+    },
     /// What is there instead.
     Refused(Box<Sight>),
     LeaseGone,
@@ -128,14 +133,14 @@ impl Store {
                 anchor = request.sent_at;
             }
             match self.try_once(request, place, known, carrier, call, may_come_again).await? {
-                Tried::Granted(token, revision) => {
+                Tried::Granted { token, revision, is_unrivalled } => {
                     let before = before.max(known.revision.saturating_add(1));
                     if self.tokens.saw(revision, before).is_err() {
                         self.table.end_now(&request.owner, self.link.now());
                         return Err(restored(OP));
                     }
                     let mut grant = Grant::of(request, token);
-                    (grant.anchor, grant.ttl) = (anchor, ttl);
+                    (grant.anchor, grant.ttl, grant.is_unrivalled) = (anchor, ttl, is_unrivalled);
                     return Ok(Attempt::Granted(grant));
                 }
                 Tried::Refused(sight) => {
@@ -253,6 +258,7 @@ impl Store {
         let mut writes = vec![TxnOp::put(key.as_str(), text.as_str(), Some(on_lease))];
         let lingers = place.is_some() && !request.is_joint && self.brief.has(&request.name, link.now());
         writes.extend(place.filter(|_| !lingers).map(|place| TxnOp::delete(place.key.as_str(), None)));
+        writes.extend(request.rival.as_ref().map(|rival| rival::look(&self.keys, rival)));
         let txn = Txn::new().when(compares).and_then(writes).or_else(self.sights(
             &request.name,
             place,
@@ -286,8 +292,9 @@ impl Store {
                 let entry = Entry::new(name, key, text.as_bytes(), (revision, revision), slot, expires);
                 self.table.put(request.owner, entry);
             }
+            let is_unrivalled = request.rival.is_some() && rival::is_absent(&mut answer.op_responses());
             return match record.token(revision) {
-                Ok(token) => Ok(Tried::Granted(token, revision)),
+                Ok(token) => Ok(Tried::Granted { token, revision, is_unrivalled }),
                 Err(_) => {
                     // Taken back by the sweeper, at once.
                     self.table.end_now(&request.owner, link.now());

@@ -15,6 +15,7 @@ pub(crate) mod recent;
 pub(crate) mod record;
 pub(crate) mod release;
 pub(crate) mod renew;
+mod rival;
 pub(crate) mod shared_lease;
 pub(crate) mod sweep;
 pub(crate) mod table;

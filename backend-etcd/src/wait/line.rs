@@ -82,7 +82,16 @@ impl Sight {
         revision: i64,
         asked_at: BootTime,
     ) -> Result<Self, BackendError> {
-        let mut gets = answer.op_responses().into_iter().filter_map(|response| match response {
+        Self::of_responses(op, answer.op_responses(), revision, asked_at)
+    }
+
+    pub(crate) fn of_responses(
+        op: &'static str,
+        responses: Vec<TxnOpResponse>,
+        revision: i64,
+        asked_at: BootTime,
+    ) -> Result<Self, BackendError> {
+        let mut gets = responses.into_iter().filter_map(|response| match response {
             TxnOpResponse::Get(get) => Some(get),
             _ => None,
         });

@@ -29,7 +29,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use leasehold_backend_common::call::Call;
 use leasehold_core::{
-    AcquireRequest, BackendError, BootTime, Claim, Effect, ErrorKind, LeaseName, LostCause, OwnerId,
+    AcquireRequest, BackendError, BootTime, Claim, Effect, ErrorKind, Grant, LeaseName, LostCause, OwnerId,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token,
 };
 use sqlx::postgres::PgRow;
@@ -184,7 +184,7 @@ impl Store {
         let token = Token::try_from(get::<i64>(call.op(), row, "token")?)
             .map_err(|_| strange(call.op(), Does::Write))?;
         self.disown(call, &request.claim()).await;
-        Ok(Tried::Granted(token))
+        Ok(Tried::Granted(Grant::of(request, token)))
     }
 
     /// Marks a grant whose end was set outside its own session.

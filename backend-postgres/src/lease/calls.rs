@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_backend_common::call::Call;
+use leasehold_core::backend::Rival;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, Mode as Hold,
     QueueEntry, ReleaseRequest, Released, Semaphore, Token,
@@ -66,8 +67,7 @@ pub(crate) fn granted_token(op: &'static str, token: i64) -> Result<Token, Backe
 
 /// What the statement answered to one attempt.
 pub(crate) enum Tried {
-    Granted(Token),
-    Permits(Grant),
+    Granted(Grant),
     Held(Contention),
     /// It came after its last moment.
     Late,
@@ -85,8 +85,17 @@ impl Store {
         let (mut late, mut raced) = (0, 0);
         loop {
             match self.attempt_once(call, request, latest).await? {
-                Tried::Granted(token) => return Ok(self.granted(Grant::of(request, token))),
-                Tried::Permits(grant) => return Ok(self.granted(grant)),
+                Tried::Granted(mut grant) => {
+                    if let (Some(Rival::Lock(lock)), Hold::Exclusive, Mode::Rows) =
+                        (&request.rival, request.mode, self.config.mode)
+                    {
+                        let query = || self.statements.mark_lock.query().bind(lock.as_str().to_owned());
+                        let marked =
+                            Box::pin(self.run(call.continued(), Does::Write, Purpose::Calls, query)).await;
+                        grant.is_unrivalled = !marked.map_err(BackendError::with_unknown_effect)?.is_empty();
+                    }
+                    return Ok(self.granted(grant));
+                }
                 Tried::Held(seen) => {
                     if !seen.is_outdated {
                         self.released.refused(&request.name, self.now());
@@ -164,6 +173,21 @@ impl Store {
         }
     }
 
+    /// The grant of a lock, from the answer to its attempt.
+    pub(super) fn granted_row(
+        &self,
+        op: &'static str,
+        request: &AcquireRequest,
+        token: i64,
+        row: &PgRow,
+    ) -> Result<Tried, BackendError> {
+        let mut grant = Grant::of(request, granted_token(op, token)?);
+        if self.config.mode == Mode::Rows && matches!(request.rival, Some(Rival::Permits(_))) {
+            grant.is_unrivalled = get(op, row, "has_no_permits")?;
+        }
+        Ok(Tried::Granted(grant))
+    }
+
     /// What an attempt came to.
     pub(crate) fn tried(
         &self,
@@ -175,7 +199,7 @@ impl Store {
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
         let missed = self.late_or_raced(op, row, not_after)?;
         if let Some(token) = get(op, row, "granted")? {
-            return granted_token(op, token).map(Tried::Granted);
+            return self.granted_row(op, request, token, row);
         }
         let look = Look::read(op, row)?;
         if let Some(seen) = look.contention()

@@ -68,7 +68,11 @@ impl Store {
             let limit = request.limit_record.as_deref().map(<[u8]>::to_vec);
             let further = if permits.count > 1 { request.further_info().to_json() } else { String::new() };
             let query = query.bind(semaphore.limit().as_str().to_owned()).bind(limit);
-            query.bind(self.channel.clone()).bind(further).bind(permits.span.min(1 << 24) as i32)
+            query
+                .bind(self.channel.clone())
+                .bind(further)
+                .bind(permits.span.min(1 << 24) as i32)
+                .bind(semaphore.name().as_str().to_owned())
         };
         let rows = self.run(call, Does::Write, Purpose::Calls, query).await?;
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
@@ -81,7 +85,8 @@ impl Store {
             });
             let mut first = claims.next().ok_or_else(|| strange(op, Does::Write))??;
             first.further = claims.map(|grant| grant.map(|grant| grant.claim())).collect::<Result<_, _>>()?;
-            return Ok(Tried::Permits(first));
+            first.is_unrivalled = get(op, row, "is_lock_free")?;
+            return Ok(Tried::Granted(first));
         }
         let mut seen = Look::read(op, row)?.contention().unwrap_or_default();
         if get(op, row, "is_admitted")? {

@@ -9,7 +9,7 @@ use leasehold_core::{AcquireRequest, BackendError, OwnerId};
 use crate::conn::login::Purpose;
 use crate::core::Store;
 use crate::error::{Does, strange};
-use crate::lease::calls::{Tried, acquire_query, granted_token};
+use crate::lease::calls::{Tried, acquire_query};
 use crate::lease::not_after::NotAfter;
 use crate::lease::record::{Look, get};
 
@@ -29,7 +29,7 @@ impl Store {
         let row = rows.first().ok_or_else(|| strange(op, Does::Write))?;
         let missed = self.late_or_raced(op, row, not_after.sent())?;
         if let Some(token) = get(op, row, "granted")? {
-            return granted_token(op, token).map(Tried::Granted);
+            return self.granted_row(op, request, token, row);
         }
         let mut seen = Look::read(op, row)?.contention().unwrap_or_default();
         if !get::<bool>(op, row, "refused")? {

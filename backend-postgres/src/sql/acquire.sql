@@ -51,9 +51,9 @@ WITH granted AS (
      WHERE l.format = 1
        AND (l.owner = excluded.owner OR (l.expires_at <= clock_timestamp() AND {is_next l}))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
- RETURNING l.token
+ RETURNING l.token, {has_no_permits} AS has_no_permits
 )
-SELECT g.token AS granted,
+SELECT g.token AS granted, g.has_no_permits,
        (extract(epoch FROM clock_timestamp()) * 1000000)::bigint AS server_us,
        CASE WHEN g.token IS NULL THEN
            (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) END AS floor,

@@ -8,7 +8,7 @@
 --
 -- $1 the queue's name  $2 to $6 as in `acquire.sql`  $7 the permits' names  $8 count  $9 capacity  $10 usable  $11 spared
 -- $12 the limit's name  $13 its expected value, or NULL  $14 channel  $15 holder info of the further permits
--- $16 the span. Permits beyond those in $7 count as taken.
+-- $16 the span. Permits beyond those in $7 count as taken.  $17 the semaphore's name
 -- Returns one row: the permits and their tokens, or NULL and what was seen, with the permit that expires first.
 WITH ahead AS MATERIALIZED (
     SELECT coalesce(substring(l.info FROM '"leasehold[.]permits":"(\d{1,9})"')::int, 1) AS count,
@@ -75,6 +75,10 @@ WITH ahead AS MATERIALIZED (
       FROM chosen AS c, leasehold.meta AS m
      WHERE l.name = ANY (c.names) AND m.key = 'floor' AND m.value >= 0
  RETURNING l.name, l.token, array_position(c.names, l.name) AS nr
+), semaphore AS (
+    SELECT $17::text AS name WHERE EXISTS (SELECT FROM granted)
+), marked AS (
+    {mark_lock}
 ), dequeued AS (
     UPDATE leasehold.leases AS l
        SET queue = {other_entries l}
@@ -82,7 +86,7 @@ WITH ahead AS MATERIALIZED (
        AND EXISTS (SELECT FROM unnest(l.queue) AS e WHERE right(e, 8) = {ticket})
  RETURNING CASE WHEN l.queue IS NOT NULL THEN concat(pg_notify($14, {next l} || chr(10) || $1), pg_notify($14, $1)) END
 )
-SELECT g.names, g.tokens, {now_us} AS server_us,
+SELECT g.names, g.tokens, EXISTS (SELECT FROM marked) AS is_lock_free, {now_us} AS server_us,
        t.is_admitted, t.is_outdated, t.rows_needed, t.largest_ahead, t.end_ms - {now_ms} AS ahead_ms,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
        {acquire_columns}

@@ -27,11 +27,11 @@ WITH granted AS (
                                || jsonb_build_object(encode($2, 'hex'), jsonb_build_array(n.us + $3, n.us, $5))) AS r
                             WHERE (r.value ->> 0)::bigint > n.us) AS g)
      WHERE {admits_reader l} AND {now_us} <= $6
- RETURNING l.token,
+ RETURNING l.token, {has_no_permits} AS has_no_permits,
            CASE WHEN l.owner = $7 AND substr(l.queue[1], 14, 1) = 'r'
                 THEN concat(pg_notify($8, {next l} || chr(10) || $1), pg_notify($8, $1)) END AS told
 )
-SELECT g.token AS granted, {now_us} AS server_us,
+SELECT g.token AS granted, g.has_no_permits, {now_us} AS server_us,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
        s.name IS NOT NULL AND NOT {admits_reader s} AS refused,
        left({writer_ahead s}, 13)::bigint - {now_ms} AS writer_ms,

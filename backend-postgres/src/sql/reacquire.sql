@@ -11,4 +11,5 @@ UPDATE leasehold.leases AS l
    AND l.token & 4503599627370495 <> 4503599627370495 AND l.token >= $4
    AND l.token >= (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0)
    AND date_part('epoch', clock_timestamp()) * 1000000 <= LEAST($6, 4503599627370495)
-RETURNING l.token AS granted, (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us
+RETURNING l.token AS granted, (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us,
+          {has_no_permits} AS has_no_permits

@@ -10,4 +10,5 @@ UPDATE leasehold.leases AS l
    AND l.token >= (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0)
    AND CASE WHEN l.xmax = '0' OR (SELECT true FROM leasehold.leases AS k WHERE k.name = $1 FOR NO KEY UPDATE)
             THEN date_part('epoch', clock_timestamp()) * 1000000 <= LEAST($6, 4503599627370495) END
-RETURNING l.token AS granted, (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us
+RETURNING l.token AS granted, (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us,
+          {has_no_permits} AS has_no_permits

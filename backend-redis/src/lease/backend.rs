@@ -186,6 +186,7 @@ impl LeaseBackend for RedisBackend {
         facets.waiters = Some(self);
         facets.convert = Some(self);
         facets.grants_permits = self.store.grants_permits();
+        facets.checks_rivals = true;
         // What a quorum asks of a node is one step of one server.
         if self.cluster.is_none() {
             facets.member = Some(self);

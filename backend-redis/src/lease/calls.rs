@@ -70,7 +70,8 @@ impl Store {
             if is_long {
                 run.arg("");
             }
-            let answer = self.run(call, Does::Write, Purpose::Attempt, &run).await?;
+            let (answer, has_rival) =
+                without_rival(self.run(call, Does::Write, Purpose::Attempt, &run).await?);
             match Answer::read(OP, answer)? {
                 Answer::Granted { token, server_us, namespace, permits } => {
                     self.holds_for(request.store_ttl);
@@ -82,7 +83,9 @@ impl Store {
                     if let Some(namespace) = namespace.filter(|floor| floor.epoch() > 0) {
                         self.epoch.store(namespace.epoch() as u32, Ordering::Relaxed);
                     }
-                    return Ok(Attempt::Granted(grant(request, token, &permits)));
+                    let mut grant = grant(request, token, &permits);
+                    grant.is_unrivalled = !has_rival && self.rival_of(request).is_some();
+                    return Ok(Attempt::Granted(grant));
                 }
                 Answer::Held(refusal) => return held(OP, request.mode, &refusal).map(Attempt::Held),
                 Answer::Late { server_us } => self.conn.clock.learn(server_us, self.now()),
@@ -361,6 +364,16 @@ impl Answer {
             b"bad" => Answer::Bad("floor"),
             _ => return Err(strange()),
         })
+    }
+}
+
+/// The answer to an attempt, and whether `rival.lua` has wrapped it.
+fn without_rival(answer: Value) -> (Value, bool) {
+    match answer {
+        Value::Array(mut parts) if matches!(&parts[..], [Value::BulkString(word), _] if word == b"rival") => {
+            (parts.swap_remove(1), true)
+        }
+        answer => (answer, false),
     }
 }
 

@@ -1,5 +1,6 @@
 //! Which script acquires or releases in each mode, and its arguments.
 
+use leasehold_core::backend::Rival;
 use leasehold_core::{AcquireRequest, LeaseName, Mode, ReleaseRequest, Semaphore};
 
 use crate::core::{Request, Store};
@@ -17,19 +18,31 @@ impl Store {
         Semaphore::of(name).filter(|semaphore| self.grants_permits() && semaphore.queue() != *name)
     }
 
+    /// The rival that an attempt looks for. In a cluster it is in another slot.
+    pub(super) fn rival_of<'a>(&self, request: &'a AcquireRequest) -> Option<&'a Rival> {
+        request.rival.as_ref().filter(|_| !self.config.in_cluster())
+    }
+
     /// The script of an attempt, with its keys and the arguments that precede those of every attempt.
     pub(super) fn begin_attempt(&self, request: &AcquireRequest, record_bytes: usize) -> Request {
         let keys = self.keys.of(&request.name);
-        let begin = |script: &'static Script, key_count: usize| {
-            let mut run = Request::new(script, key_count, 14, 6 * keys.prefix().len() + record_bytes + 64);
+        let rival = self.rival_of(request).map(|rival| {
+            let what = if matches!(rival, Rival::Lock(_)) { What::Lease } else { What::Values };
+            self.keys.of(&rival.stored_name()).key(what)
+        });
+        let begin = |script: &'static Script, own_key: Option<String>| {
+            let key_count = 4 + own_key.iter().chain(&rival).count();
+            let mut run = Request::new(script, key_count, 15, 7 * keys.prefix().len() + record_bytes + 96);
             run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor));
             run.arg(self.keys.namespace_in(self.keys.slot_of(&request.name))).arg(keys.key(What::Queue));
+            for key in own_key.iter().chain(&rival) {
+                run.arg(key);
+            }
             run
         };
         match request.mode {
             Mode::Shared => {
-                let mut run = begin(&scripts::ACQUIRE_READER, 5);
-                run.arg(keys.key(What::Readers));
+                let mut run = begin(&scripts::ACQUIRE_READER, Some(keys.key(What::Readers)));
                 run.arg(ticket(&request.owner, request.mode)).arg(request.owner.fingerprint());
                 run
             }
@@ -38,15 +51,17 @@ impl Store {
                     unreachable!("the backend refuses permits of other names")
                 };
                 let limit = request.limit_record.as_deref().map(|limit| [b"=".as_slice(), limit].concat());
-                let mut run = begin(&scripts::ACQUIRE_PERMITS, 5);
-                run.arg(self.keys.of(&semaphore.limit()).key(What::Values));
+                let mut run = begin(
+                    &scripts::ACQUIRE_PERMITS,
+                    Some(self.keys.of(&semaphore.limit()).key(What::Values)),
+                );
                 run.arg(ticket(&request.owner, request.mode)).arg(self.keys.terms(&semaphore, permits));
                 run.arg(limit.unwrap_or_default());
                 run.arg(if permits.count > 1 { request.further_info().to_json() } else { String::new() });
                 run.arg(if request.holds_nothing { "1" } else { "" });
                 run
             }
-            _ => begin(&scripts::ACQUIRE, 4),
+            _ => begin(&scripts::ACQUIRE, None),
         }
     }
 

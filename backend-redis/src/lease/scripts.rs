@@ -11,7 +11,7 @@ pub(crate) const KEPT: &str = "1K--------------------------------";
 
 /// What several scripts share, put at the place where they name it: behind what an ordinary call runs, since
 /// functions cost the server time where they are made. Each precedes those that it includes.
-const INCLUDES: [(&str, &str); 8] = [
+const INCLUDES: [(&str, &str); 9] = [
     ("--include grant.lua\n", include_str!("lua/grant.lua")),
     ("--include release.lua\n", include_str!("lua/release.lua")),
     ("--include readers.lua\n", include_str!("lua/readers.lua")),
@@ -19,6 +19,7 @@ const INCLUDES: [(&str, &str); 8] = [
     ("--include common.lua\n", include_str!("lua/common.lua")),
     ("--include queue.lua\n", include_str!("lua/queue.lua")),
     ("--include notify.lua\n", include_str!("lua/notify.lua")),
+    ("--include rival.lua\n", include_str!("lua/rival.lua")),
     ("--include shown.lua\n", include_str!("lua/shown.lua")),
 ];
 

@@ -25,6 +25,7 @@ use crate::lease::decide::{Decision, Line};
 use crate::lease::known::Known;
 use crate::lease::mark::marked;
 use crate::lease::record::NodeRecord;
+use crate::lease::rival;
 use crate::lease::table::{Entry, Kind, Unclear};
 
 pub(super) const OP: &str = "acquire";
@@ -41,6 +42,16 @@ pub(crate) enum Tried {
     SessionEnded,
 }
 
+impl Tried {
+    /// Adds what the look for the rival has found to a grant.
+    pub(super) fn unrivalled(mut self, is_unrivalled: bool) -> Self {
+        if let Tried::Granted(grant) = &mut self {
+            grant.is_unrivalled = is_unrivalled;
+        }
+        self
+    }
+}
+
 /// A node that was just made, and what stood around it then.
 struct Made {
     entry: Entry,
@@ -52,6 +63,7 @@ struct Made {
     seen: Option<Stat>,
     /// For a reader: no node has come or gone since this one was made.
     is_newest: bool,
+    is_unrivalled: bool,
 }
 
 /// The children of the directory and the stat of `meta`, if it is there.
@@ -177,7 +189,7 @@ impl Store {
                 occupant => Tried::Held(occupant.contention(request.mode)),
             });
         }
-        let Made { mut entry, line, sent, is_newest, .. } = made;
+        let Made { mut entry, line, sent, is_newest, is_unrivalled, .. } = made;
         let admitted = match is_newest && line.places.len() == 1 {
             // No other reader can have settled this node.
             true => Ok((line, entry.token)),
@@ -195,7 +207,9 @@ impl Store {
             }
         };
         match line.decide(entry.place) {
-            Decision::Granted if line.foreign.is_none() => self.grant(request, entry, sent, call).await,
+            Decision::Granted if line.foreign.is_none() => {
+                Ok(self.grant(request, entry, sent, call).await?.unrivalled(is_unrivalled))
+            }
             Decision::Gone => Ok(Tried::Again),
             Decision::Granted | Decision::Behind { .. } => {
                 // A defect for the tests: whoever made this owner's node, it is a grant.
@@ -329,6 +343,7 @@ impl Store {
                 if request.mode == Mode::Shared {
                     looks.add_get_data(&dir)?;
                 }
+                rival::look(&mut looks, &self.keys, request.rival.as_ref())?;
                 // All are sent at once, in this order.
                 let dir_made = (!has_dir).then(|| client.create(&dir, b"", &container));
                 let created = client.create(&path, text.as_bytes(), &ephemeral);
@@ -340,15 +355,17 @@ impl Store {
                     }
                 }
                 // Their answers come in this order, too: whoever waits for the last one is woken once.
-                let looked = looked.await;
+                let mut looked = looked.await;
+                let is_unrivalled =
+                    looked.as_mut().is_ok_and(|looks| rival::is_absent(looks, request.rival.as_ref()));
                 let changed = match looked.as_ref().ok().and_then(|looks| looks.get(2)) {
                     Some(MultiReadResult::Data { stat, .. }) => Some(stat.pzxid),
                     _ => None,
                 };
-                Ok((created.await?, looked.and_then(around), changed))
+                Ok((created.await?, looked.and_then(around), changed, is_unrivalled))
             };
             match self.link.send(call, Does::Write, making).await {
-                Ok(((stat, sequence), looked, changed)) => {
+                Ok(((stat, sequence), looked, changed, is_unrivalled)) => {
                     session.answered(sent);
                     let sequence = i32::try_from(sequence.into_i64()).map_err(|_| {
                         ERRORS
@@ -361,7 +378,7 @@ impl Store {
                     return match looked.map_err(|error| self.link.told(op, Does::Read, error)) {
                         Ok((children, seen)) => {
                             let (line, is_newest) = (Line::new(children), changed == Some(stat.czxid));
-                            Ok(Some(Made { entry, line, sent, known, seen, is_newest }))
+                            Ok(Some(Made { entry, line, sent, known, seen, is_newest, is_unrivalled }))
                         }
                         Err(Failure::SessionOver) => {
                             asking.settled();

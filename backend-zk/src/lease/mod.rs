@@ -15,6 +15,7 @@ mod orphans;
 pub(crate) mod readers;
 pub(crate) mod record;
 pub(crate) mod renew;
+mod rival;
 pub(crate) mod sweep;
 pub(crate) mod table;
 pub(crate) mod tokens;

@@ -16,6 +16,7 @@ use crate::keys::Place;
 use crate::lease::acquire::{OP, Tried, around, granted};
 use crate::lease::decide::{Decision, Line};
 use crate::lease::mark::Role;
+use crate::lease::rival;
 use crate::lease::table::Entry;
 
 /// A write within this part of the ttl anchors a grant, which spares the hand-over a write of its own.
@@ -29,6 +30,7 @@ struct Seen {
     meta: Option<Stat>,
     /// A reader's own record.
     own: Option<Found>,
+    is_unrivalled: bool,
 }
 
 impl Store {
@@ -89,7 +91,8 @@ impl Store {
             return self.elsewhere(entry, call).await;
         }
         let reading = async {
-            let Seen { anchor, mut line, meta, own } = self.read_turn(entry, request.mode, call).await?;
+            let Seen { anchor, mut line, meta, own, is_unrivalled } =
+                self.read_turn(entry, request, call).await?;
             let is_current = meta.as_ref().is_some_and(|stat| stat.mzxid == entry.meta_zxid);
             // An outdated reader settles nobody (I2), and `hold` rejects it in its turn.
             let admitted = match own.filter(|own| own.role() == Role::Settled) {
@@ -101,9 +104,9 @@ impl Store {
                 _ if is_current => self.admit(request, entry, line, call).await?,
                 _ => (self.blocking(request, (session, place), line, call).await?, entry.token),
             };
-            Ok((admitted, meta, anchor))
+            Ok((admitted, meta, anchor, is_unrivalled))
         };
-        let ((line, token), meta, anchor) =
+        let ((line, token), meta, anchor, is_unrivalled) =
             reading.await.map_err(|failure| self.waiter_error(entry, failure))?;
         let entry = &Entry { token, ..entry.clone() };
         match line.decide(place) {
@@ -126,7 +129,9 @@ impl Store {
                 let failed = self.occupant(session, name, &line, call).await.err();
                 Err(failed.map_or_else(|| ERRORS.busy(OP), |failure| failure.into_error(OP)))
             }
-            Decision::Granted => self.hold(request, entry, (anchor, meta), call).await,
+            Decision::Granted => {
+                Ok(self.hold(request, entry, (anchor, meta), call).await?.unrivalled(is_unrivalled))
+            }
         }
     }
 
@@ -140,7 +145,12 @@ impl Store {
     }
 
     /// Takes one round trip. Unless the session has a recent write, one goes directly ahead of the read.
-    async fn read_turn(&self, entry: &Entry, mode: Mode, call: Call<'_>) -> Result<Seen, Failure> {
+    async fn read_turn(
+        &self,
+        entry: &Entry,
+        request: &AcquireRequest,
+        call: Call<'_>,
+    ) -> Result<Seen, Failure> {
         let (session, client) = (&entry.session, entry.session.client()?);
         let (dir, meta) = (self.keys.dir(&entry.name), self.keys.meta());
         // Taken before the read: another call's later write proves nothing about this node.
@@ -150,9 +160,10 @@ impl Store {
             let mut reads = client.new_multi_reader();
             reads.add_get_children(&dir)?;
             reads.add_get_data(&meta)?;
-            if mode == Mode::Shared {
+            if request.mode == Mode::Shared {
                 reads.add_get_data(&entry.path)?;
             }
+            rival::look(&mut reads, &self.keys, request.rival.as_ref())?;
             // A server executes a session's requests in their order.
             let (proof, looks) = (is_stale.then(|| prove(&client, &meta)), reads.commit());
             if let Some(proof) = proof {
@@ -161,19 +172,20 @@ impl Store {
                 anchor = sent;
             }
             let mut looks = looks.await?;
+            let is_unrivalled = rival::is_absent(&mut looks, request.rival.as_ref());
             let own = (looks.len() > 2).then(|| looks.remove(2));
-            around(looks).map(|(children, meta)| (Line::new(children), meta, own))
+            around(looks).map(|(children, meta)| (Line::new(children), meta, own, is_unrivalled))
         };
         // The write changes no node, so a failure has no effect.
-        let (line, meta, own) = match self.link.send(call, Does::Read, reading).await {
-            Err(Failure::NoNode) => (Line::default(), None, None),
+        let (line, meta, own, is_unrivalled) = match self.link.send(call, Does::Read, reading).await {
+            Err(Failure::NoNode) => (Line::default(), None, None, false),
             read => read?,
         };
         let own = match own {
             Some(MultiReadResult::Data { data, stat }) => Some(Found::parse(OP, entry.place, &data, &stat)?),
             _ => None,
         };
-        Ok(Seen { anchor, line, meta, own })
+        Ok(Seen { anchor, line, meta, own, is_unrivalled })
     }
 
     /// Grants the first place. The queue and `meta` were read after the answered write that was sent at `anchor`.

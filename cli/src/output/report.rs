@@ -130,7 +130,7 @@ pub(crate) fn held_by(seen: &Contention) -> String {
                 None => String::new(),
             };
             let readers = if holder.is_shared { "readers, such as " } else { "" };
-            format!("held by {readers}{label}({}){since}", holder.fingerprint)
+            format!("held by {readers}{label}({}){}{since}", holder.fingerprint, seen.kind_of_rival())
         }
     };
     if let Some(terms) = seen.holder.as_ref().and_then(crate::output::show::detached_terms) {

@@ -22,7 +22,7 @@ const NOTICED: Duration = SOON.saturating_mul(5);
 const ROUNDS: usize = 4;
 const HOLD: Duration = Duration::from_millis(10);
 
-type Waiting = JoinHandle<Result<Lease, Error>>;
+pub(super) type Waiting = JoinHandle<Result<Lease, Error>>;
 
 async fn is_refused(bench: &Bench, lock: &Lock, who: &str) -> Result<(), Failed> {
     let answer = answered(bench.flowing(lock.try_acquire()).await)?;
@@ -31,7 +31,7 @@ async fn is_refused(bench: &Bench, lock: &Lock, who: &str) -> Result<(), Failed>
 }
 
 /// Starts an acquire, and returns once it was refused.
-async fn waiting(bench: &Bench, lock: Lock) -> Result<Waiting, Failed> {
+pub(super) async fn waiting(bench: &Bench, lock: Lock) -> Result<Waiting, Failed> {
     let (refusals, refused) = std::sync::mpsc::channel();
     let task = tokio::spawn(async move { lock.acquire_observed(move |_| _ = refusals.send(())).await });
     let has_answer = || refused.try_recv().is_ok() || task.is_finished();
@@ -39,7 +39,7 @@ async fn waiting(bench: &Bench, lock: Lock) -> Result<Waiting, Failed> {
     still_waiting(task, "for a lock that is held").await
 }
 
-async fn served(bench: &Bench, what: &str, task: Waiting) -> Result<Lease, Failed> {
+pub(super) async fn served(bench: &Bench, what: &str, task: Waiting) -> Result<Lease, Failed> {
     bench.until_true(what, NOTICED, || task.is_finished()).await?;
     Ok(task.await??)
 }
@@ -79,7 +79,7 @@ struct Tally {
 }
 
 /// Runs the locks concurrently, and checks that the weights of those that are held never exceed `room`.
-async fn contend(bench: &Bench, room: u32, locks: Vec<(&Node, Lock, u32)>) -> Result<(), Failed> {
+pub(super) async fn contend(bench: &Bench, room: u32, locks: Vec<(&Node, Lock, u32)>) -> Result<(), Failed> {
     let tally = Arc::new(Mutex::new(Tally::default()));
     let start = |(node, lock, weight): (&Node, Lock, u32)| {
         let (tally, context) = (Arc::clone(&tally), node.context());

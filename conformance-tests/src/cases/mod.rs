@@ -39,6 +39,7 @@ pub(crate) mod readers;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod revoke;
+pub(crate) mod rivals;
 pub(crate) mod semaphore;
 pub(crate) mod shared;
 pub(crate) mod skew;

@@ -22,7 +22,7 @@ fn is_native(node: &Node) -> bool {
     node.profile().shared == Declared::Yes
 }
 
-async fn is_supported(bench: &Bench, node: &Node) -> Result<bool, Failed> {
+pub(super) async fn is_supported(bench: &Bench, node: &Node) -> Result<bool, Failed> {
     if is_native(node) || node.profile().joint_renewal == Declared::Yes {
         return Ok(true);
     }

@@ -93,6 +93,16 @@ fn a_collector_removes_a_limit() {
 }
 
 #[test]
+fn locks_and_permits_of_one_name_take_turns() {
+    for (scenario, count) in [(Scenario::Waiting, 60), (Scenario::WaitingRecords, 20)] {
+        // Among the seeds whose locks can take the semaphore's name.
+        let runs = (0..count).map(|nth| nth * 19 + 16).map(|seed| passes(scenario, seed..seed + 1));
+        let checked: u64 = runs.map(|counts| counts.of("checked: lock and permit of one name")).sum();
+        assert!(checked > 0, "no lock met a permit in {}", scenario.name());
+    }
+}
+
+#[test]
 fn a_reader_that_loses_its_gate_during_a_request_outlasts_the_outage() {
     assert_eq!(simulate_behind(573, Some(Modes::Emulated), |backend| backend).violation, None);
 }

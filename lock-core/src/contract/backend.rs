@@ -233,6 +233,12 @@ pub struct Facets<'a> {
     /// A refusal shows the permit that expires first, and [`Contention::largest_ahead`]. The release of a permit whose claim
     /// has the mode, and the removal of an entry, notify at least the first waiter.
     pub grants_permits: bool,
+    /// Whether the client may rely on [`Grant::is_unrivalled`](crate::Grant::is_unrivalled). A name's lock and its permits
+    /// exclude each other because the client looks for the other kind after each grant. That takes one more read, unless the
+    /// store has looked. Any write that the store's look has missed must be followed only by reads that show the grant.
+    ///
+    /// A wrapper passes this on only if all its leases and fenced values are those of one store, under the same names.
+    pub checks_rivals: bool,
     /// How many calls the backend serves at a time: the size of its pool, or what it can send at once without slowing the
     /// store down. A client has twice as many attempts of several calls under way, and queues the others. `None` counts as 32.
     pub concurrent_calls: Option<usize>,

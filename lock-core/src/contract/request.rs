@@ -38,6 +38,16 @@ pub enum Admission {
     Queue,
 }
 
+/// The other kind of holder that a name can have. A store that [checks rivals](crate::Facets::checks_rivals) looks for it at
+/// [`Rival::stored_name`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rival {
+    /// The permits of this name. They are absent if its [limit](crate::Semaphore::LIMIT_KEY) is not stored.
+    Permits(LeaseName),
+    /// The lock of this name. It is absent if it is neither held nor kept.
+    Lock(LeaseName),
+}
+
 /// A request to acquire a name.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -75,6 +85,8 @@ pub struct AcquireRequest {
     /// The caller knows that no earlier request of this owner was granted. A store then need not search a semaphore for the
     /// owner's permits, and may stop reading once enough are free. Clear it before repeating a request whose outcome is unknown.
     pub holds_nothing: bool,
+    /// What the caller has to look for after a grant, unless that [is unrivalled](Grant::is_unrivalled). It never refuses a request.
+    pub rival: Option<Rival>,
     /// The boot clock just before the call. Value stores return it as the grant's anchor (I3).
     pub sent_at: BootTime,
 }
@@ -96,6 +108,7 @@ impl AcquireRequest {
             is_joint: false,
             limit_record: None,
             holds_nothing: false,
+            rival: None,
             sent_at,
         }
     }
@@ -150,6 +163,8 @@ pub struct Grant {
     pub mode: Mode,
     /// With [`Mode::Permits`], `name` and `token` are those of the first permit, and these are the others.
     pub further: Vec<Claim>,
+    /// The store has found the [rival](AcquireRequest::rival) absent, in the step that made this grant or after it. False is always safe.
+    pub is_unrivalled: bool,
 }
 
 impl Grant {
@@ -163,6 +178,7 @@ impl Grant {
             anchor: request.sent_at,
             mode: request.mode,
             further: Vec::new(),
+            is_unrivalled: false,
         }
     }
 
@@ -201,6 +217,9 @@ pub struct Contention {
     pub largest_ahead: u32,
     /// For permits: the stored limit differs from [`AcquireRequest::limit_record`].
     pub is_outdated: bool,
+    /// Set if the other kind of the name is the cause, which `holder` then describes. For a lock it is the name of a permit, or of
+    /// the semaphore's queue. For permits it is the name of the lock. The client sets this, not the backend.
+    pub rival: Option<LeaseName>,
     /// No holder or waiter is the cause: other clients are between two of their steps, and the caller retries.
     pub(crate) is_transient: bool,
     /// The caller runs under the lease that it would have to wait for.

@@ -10,6 +10,7 @@ pub(crate) mod drain;
 pub mod events;
 pub(crate) mod fence;
 pub(crate) mod kinds;
+pub(crate) mod limit;
 pub(crate) mod names;
 pub(crate) mod reader_list;
 pub(crate) mod readers;

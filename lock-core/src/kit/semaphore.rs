@@ -2,7 +2,8 @@
 
 use super::kinds::RecordKind;
 use super::names::Names;
-use crate::{HolderInfo, Inspection, LeaseName, Mode, Permits};
+use crate::backend::Rival;
+use crate::{BackendError, FencedValue, HolderInfo, Inspection, LeaseBackend, LeaseName, Mode, Permits};
 
 /// The metadata of the queue's lease, if its holder needs more than one permit.
 const COUNT_KEY: &str = "leasehold.permits";
@@ -28,6 +29,11 @@ impl Semaphore {
         Self::named(&LeaseName::new(given).ok()?)
     }
 
+    /// The name that users know. Its lock excludes the permits.
+    pub fn name(&self) -> &LeaseName {
+        self.0.name()
+    }
+
     /// The name whose queue orders the waiters. A client that assembles permits itself also takes its lease while it is the
     /// first waiter.
     pub fn queue(&self) -> LeaseName {
@@ -49,6 +55,14 @@ impl Semaphore {
         self.0.internal(RecordKind::Limit)
     }
 
+    pub(crate) async fn stored_limit(
+        &self,
+        store: &dyn LeaseBackend,
+    ) -> Result<Option<FencedValue>, BackendError> {
+        let Some(values) = store.facets().fenced else { return Ok(None) };
+        values.get(&self.limit(), Self::LIMIT_KEY).await
+    }
+
     /// What the holder of the queue's lease waits for, by its metadata. It precedes all entries.
     pub fn first_waiter(info: &HolderInfo) -> Mode {
         let count = info.meta().find(|(key, _)| *key == COUNT_KEY).and_then(|(_, count)| count.parse().ok());
@@ -63,5 +77,16 @@ impl Semaphore {
     /// The number of waiters that an inspection of the queue shows.
     pub(crate) fn waiting(queue: &Inspection) -> Option<u64> {
         queue.waiting.map(|queued| queued + u64::from(queue.holder().is_some()))
+    }
+}
+
+impl Rival {
+    /// The name to look at: that of a lease for [`Rival::Lock`], and that of fenced values for [`Rival::Permits`].
+    pub fn stored_name(&self) -> LeaseName {
+        match self {
+            Rival::Lock(name) => name.clone(),
+            // A longer name has no permits, so any answer is right.
+            Rival::Permits(name) => Semaphore::named(name).map_or_else(|| name.clone(), |it| it.limit()),
+        }
     }
 }

@@ -120,6 +120,7 @@ impl LeaseBackend for Misled {
             match planted() {
                 // The client takes the moment of the reply instead of a later one.
                 Some(Mutant::DeadlineFromReply) => grant.anchor = BootTime::MAX,
+                Some(Mutant::RivalIsNeverSeen) => grant.is_unrivalled = true,
                 Some(Mutant::SetTtlIgnored) => _ = self.known().ttl.insert(request.owner, request.store_ttl),
                 Some(Mutant::CleanUpEndsNewerGrant) => {
                     self.known().newest.insert(request.name.clone(), request.owner);
@@ -200,6 +201,7 @@ impl LeaseBackend for Misled {
     fn facets(&self) -> Facets<'_> {
         let mut facets = self.store.facets();
         facets.grants_permits &= planted() != Some(Mutant::ModesAreEmulated);
+        facets.checks_rivals |= planted() == Some(Mutant::RivalIsNeverSeen);
         facets
     }
 

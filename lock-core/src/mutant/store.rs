@@ -457,6 +457,7 @@ impl LeaseBackend for Defective {
             waiters: self.front.facets().waiters,
             audit: self.front.facets().audit.map(|_| self as _),
             grants_permits: self.front.facets().grants_permits,
+            checks_rivals: self.front.facets().checks_rivals,
             ..Facets::default()
         }
     }

@@ -7,8 +7,10 @@ use leasehold_core::{BackendError, LeaseName, Mode};
 use crate::conn::link::backlog::Applied;
 use crate::core::Store;
 use crate::error::{Does, Failure};
+use crate::lease::rival;
 use crate::lease::shared_lease::grant;
 use crate::wait::line::Sight;
+use leasehold_core::backend::Rival;
 
 /// One call on the readers of a name.
 pub(crate) struct Readers<'a> {
@@ -24,6 +26,7 @@ pub(crate) struct Readers<'a> {
 /// What a conditional write came to.
 pub(super) struct Changed {
     pub(super) is_done: bool,
+    pub(super) is_unrivalled: bool,
     pub(super) may_come_again: bool,
     /// The name after a refusal. After a write, only its revision and what it has read.
     pub(super) sight: Sight,
@@ -53,12 +56,25 @@ impl Readers<'_> {
 
     /// Applies `writes`, or else looks at the name.
     pub(super) async fn change(&self, when: Vec<Compare>, writes: Vec<TxnOp>) -> Result<Changed, Failure> {
+        self.change_beside(when, writes, None).await
+    }
+
+    /// As [`Readers::change`], and looks for `rival` after the writes.
+    pub(super) async fn change_beside(
+        &self,
+        when: Vec<Compare>,
+        mut writes: Vec<TxnOp>,
+        rival: Option<&Rival>,
+    ) -> Result<Changed, Failure> {
+        writes.extend(rival.map(|rival| rival::look(&self.store.keys, rival)));
         let txn = Txn::new().when(when).and_then(writes).or_else(self.looks());
         let asked_at = self.store.link.now();
         let Applied { response, revision, may_come_again } =
             self.store.link.txn(Does::Guarded, self.call, txn).await?.into();
-        let sight = Sight::of(self.call.op(), &response, revision, asked_at)
+        let mut responses = response.op_responses();
+        let is_unrivalled = rival.is_some() && response.succeeded() && rival::is_absent(&mut responses);
+        let sight = Sight::of_responses(self.call.op(), responses, revision, asked_at)
             .map_err(BackendError::with_unknown_effect)?;
-        Ok(Changed { is_done: response.succeeded(), may_come_again, sight, response })
+        Ok(Changed { is_done: response.succeeded(), is_unrivalled, may_come_again, sight, response })
     }
 }

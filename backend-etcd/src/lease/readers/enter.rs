@@ -27,8 +27,11 @@ const UNSEEN: u64 = 16;
 
 /// What the write of a reader's key came to.
 enum Entered {
-    /// The token and the anchor.
-    Granted(Token, BootTime),
+    Granted {
+        token: Token,
+        anchor: BootTime,
+        is_unrivalled: bool,
+    },
     /// With the name as a refused transaction has read it.
     Again(Option<Box<Sight>>),
 }
@@ -43,9 +46,10 @@ impl Store {
     ) -> Result<Attempt, BackendError> {
         let (name, owner, ttl_s) = (&request.name, request.owner, seconds(request.store_ttl));
         let readers = self.readers(name, call);
-        let granted = |token, anchor| {
+        let granted = |token, anchor, is_unrivalled| {
             let mut grant = Grant::of(request, token);
             (grant.anchor, grant.ttl) = (anchor, Duration::from_secs(ttl_s));
+            grant.is_unrivalled = is_unrivalled;
             Attempt::Granted(grant)
         };
         let mut seen: Option<Box<Sight>> = None;
@@ -62,7 +66,7 @@ impl Store {
                     let Some(token) = readers.prolong(&[owner], ttl_s).await?.remove(&owner) else {
                         continue;
                     };
-                    return Ok(granted(token, now));
+                    return Ok(granted(token, now, false));
                 } else if let Some(refusal) = self.refuse(request, place.as_ref(), &sight, call).await? {
                     return Ok(refusal);
                 } else if sight.may_join && sight.readers.is_empty() {
@@ -74,7 +78,9 @@ impl Store {
                 }
             }
             match readers.enter(request, place, joins, may_come_again).await? {
-                Entered::Granted(token, anchor) => return Ok(granted(token, anchor)),
+                Entered::Granted { token, anchor, is_unrivalled } => {
+                    return Ok(granted(token, anchor, is_unrivalled));
+                }
                 Entered::Again(sight) => seen = sight,
             }
         }
@@ -141,7 +147,7 @@ impl Readers<'_> {
         } else {
             compares.push(is_absent(&self.key));
         }
-        let changed = match self.change(compares, writes).await {
+        let changed = match self.change_beside(compares, writes, request.rival.as_ref()).await {
             Ok(changed) => changed,
             Err(Failure::LeaseGone) => {
                 store.recent.forget();
@@ -185,7 +191,8 @@ impl Readers<'_> {
             return Err(token.map_or_else(|| unknown(ERRORS.exhausted(OP)), |_| restored(OP)));
         };
         let is_covered = is_covered || self.cover(sight, &[own]).await.map_err(unknown)?;
-        Ok(if is_covered { Entered::Granted(token, lease.anchor) } else { Entered::Again(None) })
+        let granted = Entered::Granted { token, anchor: lease.anchor, is_unrivalled: changed.is_unrivalled };
+        Ok(if is_covered { granted } else { Entered::Again(None) })
     }
 
     /// Adds `own` to the name's readers, if it has any, and moves the record if that is still as `seen`. No comparison can tell

@@ -1,6 +1,6 @@
 -- Grants the name to one owner, or tells who has it. An ordinary grant is TIME, GET, SET, SET: while nobody else is
 -- granted, the floor is the holder's token.
--- KEYS: lease, floor, namespace, queue.
+-- KEYS: lease, floor, namespace, queue, and perhaps the rival.
 --include grant.lua
 
 local written = ARGV[1]
@@ -26,4 +26,5 @@ if type(answer) == 'table' and answer[1] == 'held' then
   -- Not declared, so that an ordinary grant has no key more. It only names the holder.
   answer[2] = shown(string.sub(KEYS[1], 1, -2) .. 'r', answer[2])
 end
-return answer
+local rival = KEYS[5]
+--include rival.lua

@@ -1,5 +1,5 @@
 -- Grants permits of a semaphore, all or none, as `Facets::grants_permits` describes. Not for a cluster.
--- KEYS: lease and floor of the semaphore's queue, namespace, queue, the fenced values with the limit.
+-- KEYS: lease and floor of the semaphore's queue, namespace, queue, the fenced values with the limit, and perhaps the rival.
 -- ARGV: ticket, terms, `=` and the limit that they follow from (or empty), the holder information of the further permits,
 -- 1 if the owner is known to hold nothing, then as for every attempt.
 -- A grant also has the index and token of each permit. A refusal also has the time for which it lasts in ms, and the most that
@@ -61,4 +61,5 @@ if at then
     notify(KEYS[4], head)
   end
 end
-return {'granted', tokens[1] and tokens[1][2], now, namespace, tokens}
+local answer, rival = {'granted', tokens[1] and tokens[1][2], now, namespace, tokens}, KEYS[6]
+--include rival.lua

@@ -1,5 +1,5 @@
 -- Grants the name to a reader, alone or beside those who hold it, unless a writer waits before it.
--- KEYS: lease, floor, namespace, queue, readers.
+-- KEYS: lease, floor, namespace, queue, readers, and perhaps the rival.
 -- ARGV: ticket, fingerprint, then as for every attempt.
 -- A refusal behind a writer also has the time for which it blocks in ms, and 1.
 local ticket, fingerprint, ARGV = ARGV[1], ARGV[2], {unpack(ARGV, 3)}
@@ -64,9 +64,10 @@ local function enter(mark)
   return answer, true
 end
 
-local queue = redis.pcall('GET', KEYS[4])
+local queue, rival = redis.pcall('GET', KEYS[4]), KEYS[6]
 if not queue then
-  return (enter('-'))
+  local answer = enter('-')
+--include rival.lua
 end
 --include queue.lua
 now_ms(clock)
@@ -93,4 +94,4 @@ if is_first and redis.pcall('DEL', beside(KEYS[4], 't')) ~= 1 then
 --include notify.lua
   notify_readers(KEYS[4], others, 1)
 end
-return answer
+--include rival.lua

@@ -36,13 +36,15 @@ impl Wrapper<'_> {
         if crate::context::job_env::ancestors(name).is_empty() {
             return Ok(None);
         }
-        if wanted.limit.is_some() {
-            return self.check_permits(client, 0).await.map(|_| None);
-        }
         let seen = held_by_ancestors(client, name).await?;
         let holds = |mode| seen.holders.iter().any(|holder| holder.mode == mode);
-        let why = if holds(HoldMode::Exclusive) || (holds(HoldMode::Shared) && !wanted.shared) {
+        let why = if holds(HoldMode::Exclusive)
+            || (holds(HoldMode::Shared) && !wanted.shared)
+            || (holds(HoldMode::Permit) && wanted.limit.is_none())
+        {
             "is held by the run that this command is part of"
+        } else if wanted.limit.is_some() {
+            return self.check_permits(client, 0).await.map(|_| None);
         } else if holds(HoldMode::Shared) {
             match lock.try_acquire().await {
                 Err(Error::Held { .. }) => {}

@@ -152,6 +152,10 @@ fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
             }
             ensure!(other.limit == request.limit, at, "limit: {other} and {request} hold under two limits");
         }
+        if other.is_other_kind(request) && before.name.given() == hold.name.given() && hold.deadline > at {
+            Counts::add("checked: lock and permit of one name");
+            ensure!(!overlaps, at, "exclusion: {other} and {request} hold a lock and a permit together");
+        }
         // A grant that arrives after its deadline is not relied on.
         if before.name != hold.name || hold.deadline <= at {
             continue;
@@ -266,6 +270,9 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
             continue;
         }
         check.quiet_end(request)?;
+        if bounds.is_fifo && !request.is_try() {
+            check.order_of_kinds(request)?;
+        }
         match request.kind {
             _ if request.is_try() => check.refusal(request)?,
             Kind::Writer if !bounds.is_fifo => check.writer_order(request)?,
@@ -327,8 +334,10 @@ impl Liveness<'_> {
             Counts::add("waited through the end of the faults");
         }
         // Through `lock_all`, a waiter can depend on any name of the readers and writers.
+        let is_pool_locked = requests.iter().any(|it| it.names.contains(&"pool") && it.kind.is_lock());
         let lock = |request: &Request| match request.kind {
             Kind::Reader | Kind::All => Kind::Writer,
+            Kind::Permit | Kind::Election if is_pool_locked => Kind::Writer,
             kind => kind,
         };
         let holds = || holds.iter().filter(|hold| lock(self.history.request_of(hold)) == lock(request));
@@ -346,6 +355,14 @@ impl Liveness<'_> {
         let bound = bound + if request.kind == Kind::Permit { self.bounds.unannounced } else { 0 };
         for pair in times.windows(2).filter(|pair| pair[1] - pair[0] > bound) {
             let holders = || holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0]));
+            // A lock needs the whole name, so a waiter for it makes everybody behind it wait for any holder.
+            let is_whole = |it: &Request| it.kind != Kind::Permit;
+            let is_ahead =
+                |it: &&Request| it.began <= pair[0] + self.bounds.handover && pair[0] < it.waited_until();
+            let needs_all = is_whole(request) || self.rivals(request).filter(is_ahead).any(is_whole);
+            if is_pool_locked && holders().any(|hold| needs_all || is_whole(self.history.request_of(hold))) {
+                continue;
+            }
             // The limit may have changed while the request waited.
             let limit = holders().next().map_or(request.limit, |hold| self.history.request_of(hold).limit);
             // The first waiter may need several permits, and may have arrived before this one had a place in a queue.
@@ -359,7 +376,8 @@ impl Liveness<'_> {
                 // A waiter above a lowered limit is no reason for others to wait.
                 let fits = |permits: &u32| set >= request.limit || *permits <= set;
                 let needed = needs().filter(fits).fold(request.permits, u32::max);
-                request.permits > set || (held > 0 && held + needed > limit.min(request.limit).min(set))
+                (request.kind == Kind::Permit && request.permits > set)
+                    || (held > 0 && held + needed > limit.min(request.limit).min(set))
             };
             let (start, length) = (Seconds(pair[0]), Seconds(pair[1] - pair[0]));
             ensure!(
@@ -410,7 +428,7 @@ impl Liveness<'_> {
     /// A limit is refused only while a permit is taken, or waited for, under another one.
     fn limit_mismatch(&self, request: &Request) -> Checked {
         let mut present = self.rivals(request).filter(|other| self.overlaps(other, request));
-        let has_reason = present.any(|other| other.limit != request.limit);
+        let has_reason = present.any(|other| other.kind == Kind::Permit && other.limit != request.limit);
         if !has_reason && self.is_limit_kept_by_sleeper(request) {
             Counts::add("limit kept by a waiter that was not woken");
             return Ok(());
@@ -482,6 +500,7 @@ impl Liveness<'_> {
     fn has_conflict(&self, request: &Request, is_present: impl Fn(&Request) -> bool) -> bool {
         let mut rivals = self.rivals(request).filter(|other| is_present(other));
         match request.kind {
+            _ if self.rivals(request).any(|other| other.is_other_kind(request) && is_present(other)) => true,
             Kind::Reader => rivals.any(|other| other.kind != Kind::Reader),
             // A waiter that has just been served counts twice, until it has left the queue.
             Kind::Permit => {
@@ -525,6 +544,37 @@ impl Liveness<'_> {
     /// Whether `later` was served while `waiter` was in the queue, which it leaves just before its call ends.
     fn passes(&self, later: &Request, waiter: &Request) -> bool {
         later.served.saturating_add(self.bounds.round_trip * 4) < waiter.waited_until()
+    }
+
+    /// Once all earlier callers have left, no caller of the other kind passes a waiter.
+    fn order_of_kinds(&self, waiter: &Request) -> Checked {
+        let placed = self.contends_from(waiter) + self.bounds.handover;
+        // `lock_all` waits for one name after the other, and a limit can stop permits for longer than a lock.
+        let is_limited = || {
+            limits(self.history, waiter, waiter.began, waiter.waited_until())
+                .iter()
+                .any(|it| *it < waiter.permits)
+        };
+        if waiter.kind == Kind::All || (waiter.kind == Kind::Permit && is_limited()) {
+            return Ok(());
+        }
+        let earlier =
+            self.rivals(waiter).filter(|other| other.began < placed && !other.is_other_kind(waiter));
+        let turn = earlier.map(|other| other.ended).fold(placed, u64::max);
+        for later in
+            self.rivals(waiter).filter(|other| other.is_other_kind(waiter) && other.began > waiter.began)
+        {
+            if later.began < waiter.waited_until() {
+                Counts::add("checked: order of a lock and a permit");
+            }
+            let is_behind = later.began > turn + self.bounds.handover;
+            ensure!(
+                !is_behind || !self.passes(later, waiter),
+                later.served,
+                "starvation: {later} passed {waiter}"
+            );
+        }
+        Ok(())
     }
 
     /// A reader that arrives after a writer is not served before it.
@@ -604,7 +654,9 @@ impl Liveness<'_> {
     /// Permits go to waiters in the order of their arrival.
     fn permit_order(&self, waiter: &Request) -> Checked {
         let waits = self.contends_from(waiter) + self.bounds.handover..waiter.waited_until();
-        for later in self.rivals(waiter).filter(|later| waits.contains(&later.began)) {
+        for later in
+            self.rivals(waiter).filter(|later| later.kind == Kind::Permit && waits.contains(&later.began))
+        {
             let until = later.served.min(waiter.waited_until());
             if limits(self.history, waiter, waiter.began, until)
                 .iter()

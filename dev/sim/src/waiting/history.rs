@@ -32,6 +32,10 @@ impl Kind {
         matches!(self, Kind::SetLimit | Kind::ResetLimit)
     }
 
+    pub(super) fn is_lock(self) -> bool {
+        self != Kind::Permit && !self.changes_limit()
+    }
+
     pub(super) fn word(self) -> &'static str {
         match self {
             Kind::Writer => "writer",
@@ -136,6 +140,11 @@ impl Request {
     /// When it stopped waiting.
     pub(super) fn waited_until(&self) -> u64 {
         self.served.min(self.ended)
+    }
+
+    /// Whether one of the two wants permits of a name whose lock the other wants.
+    pub(super) fn is_other_kind(&self, other: &Request) -> bool {
+        (self.kind == Kind::Permit) != (other.kind == Kind::Permit) && self.shares_a_name(other)
     }
 
     pub(super) fn shares_a_name(&self, other: &Request) -> bool {

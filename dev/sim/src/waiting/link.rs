@@ -38,6 +38,7 @@ pub(super) struct Link {
     timeout: Duration,
     /// Whether it offers [`Observe`].
     observes: bool,
+    checks_rivals: bool,
     /// Whether it offers what garbage collection needs.
     collects: bool,
     /// Set if its waiters block on their predecessors.
@@ -52,7 +53,7 @@ impl Link {
         context: BackendContext,
         workload: &Workload,
     ) -> Self {
-        let Workload { timeout, observes, .. } = *workload;
+        let Workload { timeout, observes, checks_rivals, .. } = *workload;
         let is_native = workload.hosts[process].is_native;
         let subscriber = Subscriber { process, is_native, wakeups: Wakeups::new() };
         let has_bell = is_native && store.lock().queues == Queues::Bell;
@@ -64,6 +65,7 @@ impl Link {
             context,
             timeout,
             observes,
+            checks_rivals,
             collects: workload.collector.is_some(),
             session: has_bell.then(|| Arc::new(Session { store: store.clone(), process })),
         }
@@ -134,6 +136,7 @@ impl LeaseBackend for Link {
         facets.fenced = Some(self);
         facets.convert = Some(self);
         facets.grants_permits = true;
+        facets.checks_rivals = self.checks_rivals;
         facets.observe = self.observes.then_some(self);
         if self.collects {
             facets.admin = Some(self);

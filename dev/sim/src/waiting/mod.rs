@@ -82,6 +82,8 @@ pub(crate) const REQUIRED: &[&str] = &[
     "checked: burst",
     "checked: distant client beside traffic",
     "checked: refused try",
+    "checked: lock and permit of one name",
+    "checked: order of a lock and a permit",
     "checked: order of two writers",
     "checked: order of two permits",
     "checked: reader behind a waiting writer",
@@ -175,6 +177,7 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let mut rng = fastrand::Rng::with_seed(seed);
     let modes = if let Setup::Memory(modes, _) = setup { modes } else { None };
     let (plan, mut workload) = plan::draw(&mut rng, modes);
+    workload.draw_rivals(seed);
     workload.draw_collector(seed);
     let mut cluster = Cluster::new(plan, rng);
     let (store, recorder) =

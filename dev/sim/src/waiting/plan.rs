@@ -45,6 +45,10 @@ pub(super) struct Workload {
     pub(super) timeout: Duration,
     /// Whether the store can inspect and watch several names at once.
     pub(super) observes: bool,
+    /// Whether the store looks for the other kind of a name when it grants one.
+    pub(super) checks_rivals: bool,
+    /// Whether locks and elections use the semaphore's name.
+    pub(super) has_rivals: bool,
     /// Only with one does the store offer admin operations.
     pub(super) collector: Option<Collector>,
 }
@@ -87,12 +91,34 @@ impl Workload {
         }
     }
 
+    /// Lets locks take the semaphore's name in a fifth of the runs that have one. Draws nothing from the run's own generator.
+    pub(super) fn draw_rivals(&mut self, seed: u64) {
+        use Kind::{All, Election, Permit, Reader, SetLimit, Writer};
+        let kinds = self.hosts[0].kinds;
+        if !RIVAL_SEEDS.iter().any(|(divisor, rest)| seed % divisor == *rest) || !kinds.contains(&Permit) {
+            return;
+        }
+        let mut rng = Rng::with_seed(seed.rotate_left(32));
+        let kinds: &[Kind] = match (kinds.contains(&SetLimit), self.modes) {
+            (true, _) => &[Permit, Permit, Permit, Writer, Writer, SetLimit],
+            (_, Modes::Mixed) => &[Permit, Permit, Writer],
+            _ if kinds.contains(&All) => &[Permit, Permit, Writer, Reader, All, Election],
+            _ => pick(&mut rng, &[&[Permit, Writer][..], &[Permit, Permit, Reader, Reader, Writer]]),
+        };
+        self.hosts.iter_mut().for_each(|host| host.kinds = kinds);
+        self.names = if kinds.contains(&All) { &["a", "pool", "z"] } else { &["pool"] };
+        (self.has_rivals, self.checks_rivals) = (true, rng.bool());
+    }
+
     /// For a store that has no modes of its own.
     pub(super) fn emulate_all(&mut self) {
         self.modes = Modes::Emulated;
         self.hosts.iter_mut().for_each(|host| host.is_native = false);
     }
 }
+
+/// Divisors and remainders of the seeds whose locks may take the semaphore's name. They spare those that tests name.
+const RIVAL_SEEDS: [(u64, u64); 5] = [(19, 16), (23, 10), (23, 20), (31, 6), (31, 10)];
 
 /// For how long an operator keeps a limit before a reset: long enough to show a waiter that blocks others.
 pub(super) const OVERRIDE_MAX: u64 = 10 * SECOND;
@@ -152,6 +178,8 @@ pub(super) fn draw(rng: &mut Rng, modes: Option<Modes>) -> (Plan, Workload) {
         // A reader makes dozens of calls within one operation timeout.
         timeout: Duration::from_secs(rng.u64(3..=4)),
         observes: rng.u32(..3) > 0,
+        checks_rivals: true,
+        has_rivals: false,
         collector: None,
     };
     if kinds.contains(&Kind::SetLimit) {

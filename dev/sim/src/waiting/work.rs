@@ -16,7 +16,7 @@ use leasehold_core::{
 };
 
 use super::history::{Api, End, Hold, Kind, NEVER, Period, Recorder, Request};
-use super::plan::{Host, OVERRIDE_MAX, Workload, pick};
+use super::plan::{Host, Modes, OVERRIDE_MAX, Workload, pick};
 use crate::clock::MachineClock;
 use crate::counts::Counts;
 use crate::process::Process;
@@ -158,6 +158,7 @@ impl Task {
         let names = match kind {
             Kind::Writer | Kind::Reader => vec![pick(rng, names)],
             Kind::Permit | Kind::SetLimit | Kind::ResetLimit => vec!["pool"],
+            Kind::Election if self.workload.has_rivals => vec!["pool"],
             Kind::Election => vec!["leader"],
             Kind::Periodic => vec!["job"],
             Kind::All => {
@@ -194,7 +195,9 @@ impl Task {
             wait,
             limit,
             permits: if kind == Kind::Permit && rng.u32(..4) == 0 { rng.u32(1..=limit) } else { 1 },
-            reads_too: (kind == Kind::All || (kind, api) == (Kind::Writer, Api::Guard)) && rng.u32(..4) == 0,
+            reads_too: (kind == Kind::All || (kind, api) == (Kind::Writer, Api::Guard))
+                && rng.u32(..4) == 0
+                && self.workload.modes != Modes::Mixed,
             // A job without a key takes its period from the clock when it starts.
             period: (kind == Kind::Periodic && rng.bool()).then(|| Period::Key(rng.u32(..4))),
             began: self.recorder.now(),

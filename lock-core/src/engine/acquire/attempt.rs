@@ -4,7 +4,8 @@
 //!    runs where the caller runs.
 //! 2. **Compare.** The token of a grant must be larger than every one seen before. A grant that is not is taken back,
 //!    and the store is asked once more, with the larger token as a floor.
-//! 3. **Hold.** The deadline is counted from before the request (I3). From here on the watchdog and the guard
+//! 3. **Look** for holders of [the other kind](super::rivalry). If there is one, the grant is taken back.
+//! 4. **Hold.** The deadline is counted from before the request (I3). From here on the watchdog and the guard
 //!    have the grant.
 //!
 //! # What can go wrong, and where it is handled
@@ -24,6 +25,8 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 
 use super::Role;
+use super::rivalry::Rivalry;
+use crate::backend::Rival;
 use crate::engine::cell::LeaseCell;
 use crate::engine::events;
 use crate::engine::modes::Route;
@@ -31,9 +34,9 @@ use crate::engine::pending::RELEASE_WAIT_MAX;
 use crate::engine::watchdog::{Abandoned, CLEANUPS_MAX, IoTask, ReleaseTask};
 use crate::kit::request_timeout::RequestTimeout;
 use crate::{
-    AcquireError, AcquireRequest, Attempt, BackendError, BootTime, Claim, Effect, EndReason, ErrorKind,
-    Grant, Lease, LeaseBackend, LeaseClient, LeaseName, Mode, OwnerId, ReleaseRequest, Settings, Token,
-    TryAcquire, Waiter, deadline,
+    AcquireError, AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, EndReason,
+    ErrorKind, Grant, Lease, LeaseBackend, LeaseClient, LeaseName, Mode, OwnerId, ReleaseRequest, Settings,
+    Token, TryAcquire, Waiter, deadline,
 };
 
 /// The owner of one acquisition, and whether the store may hold something for it.
@@ -57,6 +60,7 @@ pub(crate) struct Pursuit<'a> {
     pub(super) round_trip: Duration,
     /// No exit waits for the removal of a gate or a guard.
     pub(super) is_internal: bool,
+    rival: Option<Rival>,
     owner: OwnerId,
     /// When an attempt last failed with an unknown outcome, unless the store has answered one since.
     failed_at: Option<BootTime>,
@@ -87,6 +91,7 @@ impl<'a> Pursuit<'a> {
             retries_until: BootTime::ZERO,
             round_trip: Duration::ZERO,
             is_internal: false,
+            rival: None,
             owner,
             failed_at: None,
             unclear: false,
@@ -118,14 +123,24 @@ impl<'a> Pursuit<'a> {
     }
 
     /// One attempt, and one more with a floor when its token was not larger than one seen before.
-    pub(crate) async fn attempt(&mut self) -> Result<TryAcquire, AcquireError> {
+    pub(super) async fn attempt(
+        &mut self,
+        mut rivalry: Option<&mut Rivalry>,
+    ) -> Result<TryAcquire, AcquireError> {
         let client = self.client;
         self.refuse_beside_clean_ups()?;
         // A shutdown waits until it is known what came of the attempt.
         let _in_flight = client.0.pending.attempt();
+        self.rival = rivalry.as_ref().map(|rivalry| rivalry.rival());
+        // The looks are boxed, so that they do not enlarge the future of every acquire.
+        if let Some(rivalry) = rivalry.as_mut().filter(|rivalry| rivalry.has_met && !self.unclear)
+            && let Some(seen) = Box::pin(rivalry.look(client, None)).await?
+        {
+            return Ok(self.refused(seen));
+        }
         let mut floor = None;
         loop {
-            let (sent_at, answered_at, answer) = match self.ask(floor).await {
+            let (sent_at, mut answered_at, answer) = match self.ask(floor).await {
                 // A grant that nobody may use would refuse others.
                 Err(AcquireError::Backend(error)) if self.unclear && error.recovers_in().is_some() => {
                     self.take_back().await;
@@ -135,11 +150,25 @@ impl<'a> Pursuit<'a> {
             };
             let grant = match answer {
                 Attempt::Held(seen) => {
-                    events::held(client.profile().name, self.name, &seen);
-                    return Ok(TryAcquire::Held(seen));
+                    // Waiters with a claim on all permits may themselves wait for the lock. The last refusal should show that.
+                    let is_vague =
+                        seen.holder.is_none() && seen.largest_ahead > 0 && answered_at >= self.waits_until;
+                    let cause = match rivalry.filter(|_| is_vague) {
+                        Some(rivalry) => Box::pin(rivalry.look(client, None)).await.ok().flatten(),
+                        None => None,
+                    };
+                    return Ok(self.refused(cause.unwrap_or(seen)));
                 }
                 Attempt::Granted(grant) => grant,
             };
+            if let Some(rivalry) = &mut rivalry
+                && !(grant.is_unrivalled && client.backend().facets().checks_rivals)
+            {
+                if let Some(seen) = Box::pin(self.yield_to(rivalry)).await? {
+                    return Ok(self.refused(seen));
+                }
+                answered_at = client.now();
+            }
             // Readers that overlap have the same token.
             let is_reader = self.route.is_some_and(|route| route.role() == Role::Reader);
             match if is_reader { Ok(()) } else { client.0.token_marks.accept(&grant.name, grant.token) } {
@@ -156,6 +185,40 @@ impl<'a> Pursuit<'a> {
         }
     }
 
+    fn refused(&self, seen: Contention) -> TryAcquire {
+        events::held(self.client.profile().name, self.name, &seen);
+        TryAcquire::Held(seen)
+    }
+
+    /// Takes back the grant that was just made, if the other kind is in the way.
+    async fn yield_to(&mut self, rivalry: &mut Rivalry) -> Result<Option<Contention>, BackendError> {
+        let client = self.client;
+        let seen = match rivalry.look(client, None).await {
+            Ok(Some(seen)) => seen,
+            Ok(None) => return Ok(None),
+            Err(error) => {
+                self.note_doubt(client.now());
+                return Err(error.with_unknown_effect().with_name(self.name));
+            }
+        };
+        self.take_back().await;
+        if seen.holder.is_none() || client.now() < self.waits_until {
+            return Ok(Some(seen));
+        }
+        // That holder may be yielding to this grant in turn. Each looks again after its release, so one finds the other gone.
+        let again = rivalry.look(client, Some(&seen)).await?;
+        Ok(Some(again.unwrap_or(Contention { is_transient: true, ..seen })))
+    }
+
+    /// An attempt has failed at `now`, and the store may hold its grant.
+    fn note_doubt(&mut self, now: BootTime) {
+        (self.unclear, self.failed_at) = (true, Some(now));
+        // A migration may copy a detached grant at any time, so the same owner must not extend it.
+        if self.settings.holder.is_detached() && self.client.backend().facets().serving.is_some() {
+            self.give_up();
+        }
+    }
+
     /// A waiter for the owner who asks now.
     pub(crate) async fn waiter(&self) -> Result<Box<dyn Waiter>, BackendError> {
         let request = self.request(self.client.now(), None);
@@ -169,6 +232,7 @@ impl<'a> Pursuit<'a> {
         request.holder_info = self.settings.holder.clone();
         request.is_joint = self.settings.is_joint;
         request.token_floor = floor;
+        request.rival = self.rival.clone();
         request.holds_nothing = !self.unclear && self.late_until.is_none();
         if let Some(route) = self.route {
             route.prepare(&mut request, self.spared);
@@ -242,15 +306,8 @@ impl<'a> Pursuit<'a> {
                 if e.recovers_in().is_some() {
                     attempting.pursuit.unclear |= e.effect() == Effect::Unknown;
                 } else if e.effect() == Effect::Unknown {
-                    attempting.pursuit.unclear = true;
-                    attempting.pursuit.failed_at = Some(answered_at);
                     attempting.pursuit.late_until = Some(client.now() + client.0.operation_timeout);
-                    // A migration may copy a detached grant at any time, so the same owner must not extend it.
-                    if attempting.pursuit.settings.holder.is_detached()
-                        && client.backend().facets().serving.is_some()
-                    {
-                        attempting.pursuit.give_up();
-                    }
+                    attempting.pursuit.note_doubt(answered_at);
                 }
                 Err(client.timed(e, sent_at, limit).into())
             }
@@ -316,7 +373,9 @@ impl<'a> Pursuit<'a> {
     async fn take_back(&mut self) {
         let client = self.client;
         let request = ReleaseRequest::new(self.claim(), client.now());
-        if client.bounded("release", Effect::Unknown, self.backend().release(&request)).await.is_ok() {
+        let released = client.bounded("release", Effect::Unknown, self.backend().release(&request)).await;
+        // An earlier attempt of this owner may still arrive.
+        if released.is_ok() && self.late_until.is_none() {
             self.owner = OwnerId::random();
             self.unclear = false;
         } else {

@@ -13,6 +13,7 @@ mod nesting;
 pub(crate) mod outcome;
 mod queued;
 pub(crate) mod readers;
+mod rivalry;
 mod step;
 pub(crate) mod throttle;
 pub(crate) mod token_marks;
@@ -42,6 +43,7 @@ use local_queue::Place;
 use meter::Acquiring;
 use queued::Queued;
 use readers::Gate;
+use rivalry::Rivalry;
 use step::{Action, Blocker, Event, Leftover, Subscription, WaitState};
 pub(crate) use step::{FIRST_WAIT, Role};
 use throttle::{Ticket, Unserved};
@@ -138,6 +140,15 @@ impl<'a> Waiting<'a> {
         }
     }
 
+    /// An internal lease that is part of another wait.
+    fn boxed_internal<'b>(
+        &'b mut self,
+        name: &'b LeaseName,
+        settings: &'b Settings,
+    ) -> BoxFuture<'b, Result<Lease, AcquireError>> {
+        Box::pin(self.lease(name, settings, Role::Internal))
+    }
+
     /// Acquires `name` exclusively. Returns the last refusal if the name is held until the deadline.
     pub(crate) fn acquire(
         &mut self,
@@ -169,7 +180,7 @@ impl<'a> Waiting<'a> {
         name: &LeaseName,
         settings: &Settings,
     ) -> Result<TryAcquire, AcquireError> {
-        Pursuit::new(client, name, settings, Some(&Arc::new(route))).attempt().await
+        Pursuit::new(client, name, settings, Some(&Arc::new(route))).attempt(None).await
     }
 
     async fn metered(
@@ -183,9 +194,9 @@ impl<'a> Waiting<'a> {
         client.refuse(settings)?;
         let (span, is_try) = (events::acquire_span(client.profile().name, name), self.is_try());
         let meter = (role != Role::Internal).then(|| Acquiring::new(client, name, !is_try)).flatten();
-        let gate = Gate::default();
+        let (gate, mut rivalry) = (Gate::default(), Rivalry::new(client, name, role));
         let answer = {
-            let mut run = pin!(self.run(name, settings, role, route, &gate));
+            let mut run = pin!(self.run(name, settings, role, route, &gate, rivalry.as_mut()));
             let with_gates = poll_fn(|cx| {
                 let polled = run.as_mut().poll(cx);
                 if polled.is_pending() {
@@ -204,6 +215,9 @@ impl<'a> Waiting<'a> {
             Err(_) => "error",
         });
         gate.open().await;
+        if let Some(rivalry) = &mut rivalry {
+            rivalry.leave().await;
+        }
         answer
     }
 
@@ -230,13 +244,14 @@ impl<'a> Waiting<'a> {
         pursuit: &mut Pursuit<'_>,
         spared: u32,
         prefetch: Option<&Prefetch>,
+        rivalry: Option<&mut Rivalry>,
     ) -> Result<TryAcquire, AcquireError> {
         (pursuit.spared, pursuit.waits_until) = (spared, self.state.deadline());
         (pursuit.retries_until, pursuit.ends_by) =
             (self.state.retries_late_grant_until(), self.state.repeats_until);
         let owner = pursuit.owner();
         let answer = {
-            let attempt = pin!(pursuit.attempt());
+            let attempt = pin!(pursuit.attempt(rivalry));
             match prefetch {
                 Some(prefetch) => join(attempt, prefetch()).await.0,
                 None => self.in_attempt(attempt).await,
@@ -260,13 +275,12 @@ impl<'a> Waiting<'a> {
         role: Role,
         route: Option<&Arc<Route>>,
         gate: &Gate,
+        mut rivalry: Option<&mut Rivalry>,
     ) -> Result<TryAcquire, AcquireError> {
-        if matches!(role, Role::Lock | Role::Reader)
-            && let Some(seen) = self.nested_conflict(name, role == Role::Reader).await
-        {
-            return Ok(TryAcquire::Held(seen));
-        }
         if role != Role::Internal {
+            if let Some(seen) = self.nested_conflict(name, role).await {
+                return Ok(TryAcquire::Held(seen));
+            }
             self.follow_releases(name).await?;
         }
         let (client, local) = (self.client, route.map_or(name, |route| &route.local));
@@ -286,8 +300,8 @@ impl<'a> Waiting<'a> {
         // Nothing renews a detached holder, so the last refusal can be brought up to date.
         let mut detached_seen_at = None;
         loop {
-            let has_failed = matches!(event, Event::Failed { .. });
-            let now = if self.is_try() && route.is_none() && !needs_admission && !has_failed {
+            let may_repeat = matches!(event, Event::Failed { .. }) || seen.is_transient;
+            let now = if self.is_try() && route.is_none() && !needs_admission && !may_repeat {
                 BootTime::ZERO
             } else {
                 client.now()
@@ -315,7 +329,12 @@ impl<'a> Waiting<'a> {
                 }
                 _ => {}
             }
-            if let Action::Wait(_) | Action::Yield(_) | Action::StepAside(_) | Action::BackOff(_) = action {
+            if let Action::Wait(_)
+            | Action::AwaitPermits(_)
+            | Action::Yield(_)
+            | Action::StepAside(_)
+            | Action::BackOff(_) = action
+            {
                 self.admission = None;
                 needs_admission |= may_queue && matches!(action, Action::BackOff(_));
             }
@@ -371,7 +390,7 @@ impl<'a> Waiting<'a> {
                         }
                     }
                 }
-                Action::Subscribe(_)
+                Action::Subscribe(_) | Action::AwaitPermits(_)
                     if role == Role::Reader
                         && deadlock.is_none()
                         && !has_room_for_reader(client, local, &mut place) =>
@@ -406,12 +425,34 @@ impl<'a> Waiting<'a> {
                         // Until a refusal says more.
                         seen = Contention::new(None, Some(FIRST_WAIT));
                     }
-                    let woken = client.by(until, waiter.wait(&seen)).await;
-                    woken.map_or(Event::Done, |()| Event::Woken { lag: waiter.lag() })
+                    match rivalry.as_deref().filter(|_| seen.rival.is_some()) {
+                        Some(rivalry) => {
+                            let woken =
+                                client.by(until, Box::pin(rivalry.await_lock(client, &mut **waiter))).await;
+                            woken.map_or(Event::Done, |is_free| Event::Woken {
+                                lag: is_free.then_some(Duration::ZERO),
+                            })
+                        }
+                        None => {
+                            let woken = client.by(until, waiter.wait(&seen)).await;
+                            woken.map_or(Event::Done, |()| Event::Woken { lag: waiter.lag() })
+                        }
+                    }
+                }
+                Action::AwaitPermits(until) => {
+                    let Some(rivalry) = &mut rivalry else { unreachable!("a look has found the permits") };
+                    // Whoever is ahead in the semaphore's queue may need the lock first.
+                    queued.step_out().await;
+                    gate.open().await;
+                    match client.by(until, Box::pin(rivalry.await_permits(client, settings))).await {
+                        Some(Err(failure)) => failed(error.insert(failure.for_lock(name)).backend()),
+                        _ => Event::Done,
+                    }
                 }
                 Action::Attempt => {
                     pursuit.is_internal = role == Role::Internal;
-                    match self.attempt(&mut pursuit, spared(client, route, &place), prefetch).await {
+                    let spared = spared(client, route, &place);
+                    match self.attempt(&mut pursuit, spared, prefetch, rivalry.as_deref_mut()).await {
                         Ok(TryAcquire::Granted(granted)) => {
                             lease = Some(granted);
                             Event::Granted
@@ -422,7 +463,8 @@ impl<'a> Waiting<'a> {
                         }
                         Ok(TryAcquire::Held(refusal)) => {
                             self.state.round_trip = pursuit.round_trip;
-                            let limit = route.and_then(|route| route.terms());
+                            let limit =
+                                route.and_then(|route| route.terms()).filter(|_| refusal.rival.is_none());
                             seen =
                                 Contention { limit: limit.map(|it| it.capacity.min(it.usable)), ..refusal };
                             let is_detached = seen.holder.as_ref().is_some_and(|it| it.info.is_detached());
@@ -508,6 +550,9 @@ impl<'a> Waiting<'a> {
                 }
                 Action::GiveUp => {
                     let cause = match role {
+                        _ if seen.rival.is_some() => {
+                            "other clients kept taking the lock and its permits in turn"
+                        }
                         Role::Permit => "other clients took every permit that became free",
                         _ => "another reader has not finished joining or leaving",
                     };
@@ -552,9 +597,10 @@ fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>
     let by = match &seen.holder {
         _ if seen.is_nested => return Event::Hopeless,
         _ if terms.is_some_and(crate::Permits::is_oversized) => Blocker::Limit,
-        _ if seen.is_transient && route.is_some() => Blocker::Others,
+        _ if seen.is_transient && (route.is_some() || seen.rival.is_some()) => Blocker::Others,
         // A semaphore's entry may have joined under another limit, so its turn proves nothing.
         _ if terms.is_some() => Blocker::Holder,
+        _ if seen.rival.is_some() => Blocker::Permits,
         None => Blocker::Queue,
         holder if Group::of(holder.as_ref()).is_some() && route.is_none_or(closes_gate) => Blocker::Readers,
         Some(_) => Blocker::Holder,

@@ -4,15 +4,18 @@ use std::sync::Arc;
 
 use futures_util::future::try_join;
 
-use super::Waiting;
+use super::{Role, Waiting};
 use crate::engine::cell::LeaseCell;
 use crate::engine::scope::{self, Enclosing};
 use crate::{Contention, HolderView, LeaseClient, LeaseName};
 
 impl Waiting<'_> {
-    /// The refusal of a lock on `name`, if the caller runs under a lease that excludes it.
-    pub(crate) async fn nested_conflict(&mut self, name: &LeaseName, is_shared: bool) -> Option<Contention> {
-        let excludes = |cell: &LeaseCell| cell.name == *name && !(cell.is_shared && is_shared);
+    /// The refusal of an acquire of `name`, if the caller runs under a lease that excludes it.
+    pub(crate) async fn nested_conflict(&mut self, name: &LeaseName, role: Role) -> Option<Contention> {
+        let excludes = |cell: &LeaseCell| match cell.name == *name {
+            true => !(cell.is_shared && role == Role::Reader),
+            false => role != Role::Permit && cell.permits() > 0 && cell.name.given() == *name,
+        };
         let Enclosing { cell, holder: info, client, .. } = self.enclosing(excludes).await.pop()?;
         let remaining = Some(cell.deadline()?.since(client.now()));
         let view = HolderView {

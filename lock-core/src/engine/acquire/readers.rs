@@ -52,7 +52,7 @@ impl Gate {
         let _ = self.0.drive(cx);
     }
 
-    pub(super) async fn open(self) {
+    pub(super) async fn open(&self) {
         if let Some(gate) = self.0.stop().flatten() {
             // Boxed, so that it does not enlarge the future of every acquire.
             Box::pin(gate.release_unused()).await;

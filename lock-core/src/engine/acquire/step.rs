@@ -8,6 +8,7 @@
 //! Attempt ─┬─ granted ─► Grant
 //!          ├─ outdated ► Revise ─► Attempt
 //!          ├─ refused ─► BlockReaders? ─► Subscribe | Wait | Leave ─► Attempt      at the deadline: TimeOut
+//!          ├─ permits ─► AwaitPermits ─► Attempt                                   at the deadline: TimeOut
 //!          └─ failed ──► BackOff ─► Attempt                                        otherwise: Fail
 //! ```
 //!
@@ -27,6 +28,7 @@
 //!    the deadline, outside the store's queue.
 //! 6. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
 //! 7. **Other clients' steps** and lost races are no reason for a refusal, so they are waited out also after the deadline.
+//! 8. **Permits.** A lock that [permits of its name](super::rivalry) refuse waits in their queue, and not in its own.
 //!
 //! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
 
@@ -74,6 +76,8 @@ pub(super) enum Blocker {
     Others,
     /// The semaphore's limit is too low for the caller.
     Limit,
+    /// The caller wants the lock, and the name's permits are taken or waited for.
+    Permits,
 }
 
 /// The attempt's owner in the store's queue, or among its subscribers.
@@ -153,6 +157,8 @@ pub(super) enum Action {
     BlockReaders,
     /// Leave the store's queue.
     Leave,
+    /// Leave the store's queue, and wait until the name's permits are free, at most until this time.
+    AwaitPermits(BootTime),
     /// Read the semaphore's limit. A caller that `is_arriving` first leaves the store's queue, which makes a limit look in use.
     Revise {
         is_arriving: bool,
@@ -372,6 +378,10 @@ impl WaitState {
                 Action::TimeOut
             }
             (_, Event::Refused { by, subscription }) => self.refused(by, subscription, now),
+            (Action::AwaitPermits(_), Event::Done) => {
+                self.answered(now);
+                Action::Attempt
+            }
             (Action::BlockReaders, Event::Done) => self.after_refusal(now),
             (_, Event::Granted) => self.granted(now),
             (_, Event::Failed { setback, since }) => self.failed(setback, since, now),
@@ -423,6 +433,10 @@ impl WaitState {
             Blocker::Limit => {
                 self.acquire.is_outside = true;
                 Action::StepAside((now + REFRESH).min(self.deadline()))
+            }
+            Blocker::Permits => {
+                self.acquire.needs_refusal = true;
+                Action::AwaitPermits(self.deadline())
             }
             _ if blocks_readers => Action::BlockReaders,
             _ => self.after_refusal(now),

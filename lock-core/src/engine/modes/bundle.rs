@@ -26,6 +26,7 @@ pub(super) async fn acquire_all(
         owner: claim.owner,
         mode: Mode::Exclusive,
         limit_record: None,
+        rival: request.rival.clone().filter(|_| claim.name == claims[0].name),
         holder_info: holder_info.clone(),
         sent_at: context.now(),
         ..request.clone()

@@ -14,7 +14,7 @@ use futures_util::FutureExt;
 use futures_util::future::{join, try_join};
 
 use super::bundle::{Bundle, acquire_all, release_all};
-use super::preview::{Preview, stored_limit};
+use super::preview::Preview;
 use super::turn::{Place, Turn};
 use super::{Adapter, REFRESH, Refreshing};
 use crate::engine::acquire::{FIRST_WAIT, readers};
@@ -138,6 +138,8 @@ struct State {
     asked: HashMap<OwnerId, Vec<Claim>>,
     /// When the limit was last found unchanged.
     read_at: Option<BootTime>,
+    /// The token that wrote the limit, as of the last read.
+    written_by: Option<Token>,
     /// Whether it held the gate in its last attempt.
     was_first: bool,
     /// The last refusal. It outlasts a change of the limit, which does not end the wait for the gate.
@@ -167,8 +169,10 @@ impl Emulated {
     async fn is_current(&self, request: &AcquireRequest) -> Result<bool, BackendError> {
         let Some(expected) = &request.limit_record else { return Ok(true) };
         let asked_at = self.client.now();
-        let is_current = stored_limit(&self.client, &self.semaphore).await?.as_deref() == Some(expected);
-        self.state.locked().read_at = is_current.then_some(asked_at);
+        let found = self.semaphore.stored_limit(&**self.client.backend()).await?;
+        let is_current = found.as_ref().is_some_and(|found| found.value[..] == expected[..]);
+        let mut state = self.state.locked();
+        (state.read_at, state.written_by) = (is_current.then_some(asked_at), found.map(|found| found.token));
         Ok(is_current)
     }
 
@@ -179,6 +183,7 @@ impl Emulated {
         let (values, name) = (self.client.backend().facets().fenced?, self.semaphore.limit());
         let (found, token) =
             values.get_after_grant(&name, Semaphore::LIMIT_KEY, &claim.name).await.ok()??;
+        self.state.locked().written_by = Some(found.token);
         (found.value[..] == expected[..]).then_some(token)
     }
 
@@ -197,11 +202,12 @@ impl Emulated {
     fn previewed(&self, request: &AcquireRequest, now: BootTime) -> Option<Vec<bool>> {
         let Preview { asked_at, limit, taken } = self.state.locked().preview.take()?;
         let is_fresh = self.place.first_since()? <= asked_at && now < asked_at + REFRESH / 2;
-        let is_current = limit.as_deref() == request.limit_record.as_deref();
+        let is_current = limit.as_ref().map(|it| &it.value[..]) == request.limit_record.as_deref();
         if !is_fresh || !is_current || taken.len() != permits_of(request).span as usize {
             return None;
         }
-        self.state.locked().read_at = Some(asked_at);
+        let mut state = self.state.locked();
+        (state.read_at, state.written_by) = (Some(asked_at), limit.map(|limit| limit.token));
         Some(taken)
     }
 
@@ -321,11 +327,11 @@ impl Emulated {
         let claim = |index: &u32| Claim::new(self.semaphore.permit(*index), OwnerId::random(), None);
         let claims: Vec<_> = chosen.iter().map(claim).collect();
         self.state.locked().asked.insert(request.owner, claims.clone());
-        let context = self.client.0.watchdog.context();
+        let (context, written_by) = (self.client.0.watchdog.context(), self.state.locked().written_by);
         let acquiring = acquire_all(&**self.client.backend(), &context, &claims, request);
         let (acquired, confirmed) = join(acquiring, self.confirmed_grant(request, &claims)).await;
         let refusal = match acquired? {
-            Ok(grant) => {
+            Ok(mut grant) => {
                 context.restart_timeouts(context.now());
                 let is_current = mutant!(LimitNotConfirmed)
                     || confirmed == Some(grant.token)
@@ -336,6 +342,8 @@ impl Emulated {
                     seen.iter().filter(|permit| permit.is_taken()).count() <= permits.capacity as usize
                 };
                 if is_current && has_room {
+                    // If the limit was removed and stored again, a lock may have found none since the store's look.
+                    grant.is_unrivalled &= written_by == self.state.locked().written_by;
                     return Ok(Attempt::Granted(grant));
                 }
                 Contention { is_outdated: !is_current, is_transient: is_current, ..Contention::default() }

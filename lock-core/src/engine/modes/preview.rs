@@ -6,11 +6,11 @@
 use futures_util::future::try_join;
 
 use crate::kit::watch::inspect_many;
-use crate::{BackendError, BootTime, Effect, Inspection, LeaseClient, Semaphore};
+use crate::{BootTime, Effect, FencedValue, Inspection, LeaseClient, Semaphore};
 
 pub(super) struct Preview {
     pub(super) asked_at: BootTime,
-    pub(super) limit: Option<Vec<u8>>,
+    pub(super) limit: Option<FencedValue>,
     pub(super) taken: Vec<bool>,
 }
 
@@ -26,18 +26,9 @@ impl Preview {
                 None => Ok(inspect_many(store, &permits).await?.iter().map(Inspection::is_taken).collect()),
             }
         };
-        let reads = try_join(stored_limit(client, semaphore), taken);
+        let reads = try_join(semaphore.stored_limit(store), taken);
         // why: these are reads.
         let (limit, taken) = client.bounded("inspect", Effect::None, reads).await.ok()?;
         Some(Preview { asked_at, limit, taken })
     }
-}
-
-pub(super) async fn stored_limit(
-    client: &LeaseClient,
-    semaphore: &Semaphore,
-) -> Result<Option<Vec<u8>>, BackendError> {
-    let Some(values) = client.backend().facets().fenced else { return Ok(None) };
-    let found = values.get(&semaphore.limit(), Semaphore::LIMIT_KEY).await?;
-    Ok(found.map(|found| found.value))
 }

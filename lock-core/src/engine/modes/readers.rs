@@ -125,15 +125,16 @@ impl ReadLock {
             let (least_ttl, new) = (state.least_ttl, || Reader::new(store, context, self.names.clone()));
             state.readers.entry(request.owner).or_insert_with(new).clone().standing(stance, least_ttl)
         };
-        let attempt =
-            match reader.acquire(&AcquireRequest { mode: Mode::Exclusive, ..request.clone() }).await? {
-                Attempt::Granted(grant) if self.may_wait && self.is_too_short(request, &grant) => {
-                    self.state.locked().least_ttl = request.store_ttl;
-                    self.retire(request, &reader).await?;
-                    Attempt::Held(Contention { is_transient: true, ..Contention::default() })
-                }
-                attempt => attempt,
-            };
+        // A reader's slot can be granted before the name is, so the store's look would come too early.
+        let exclusive = AcquireRequest { mode: Mode::Exclusive, rival: None, ..request.clone() };
+        let attempt = match reader.acquire(&exclusive).await? {
+            Attempt::Granted(grant) if self.may_wait && self.is_too_short(request, &grant) => {
+                self.state.locked().least_ttl = request.store_ttl;
+                self.retire(request, &reader).await?;
+                Attempt::Held(Contention { is_transient: true, ..Contention::default() })
+            }
+            attempt => attempt,
+        };
         if let Attempt::Held(seen) = &attempt {
             let now = self.client.now();
             let mut state = self.state.locked();

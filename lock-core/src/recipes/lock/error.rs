@@ -203,6 +203,7 @@ impl Contention {
         let is_read = |holder| Group::of(Some(holder)).is_some() || holder.is_shared;
         Some(match (self.limit, &self.holder) {
             _ if self.is_sealed => return None,
+            _ if self.rival.is_some() && !self.is_reserved_for_waiter => return None,
             (Some(0), _) => "paused by `leasehold limit`".to_owned(),
             (Some(limit), _) => match self.largest_ahead {
                 0 => format!("at its limit of {limit}"),
@@ -218,6 +219,16 @@ impl Contention {
         })
     }
 
+    /// Follows the holder in a sentence, if it is of the other kind than the caller. Public for the CLI.
+    #[doc(hidden)]
+    pub fn kind_of_rival(&self) -> &'static str {
+        match &self.rival {
+            None => "",
+            Some(lease) if lease.slot().is_some() => " with a permit",
+            Some(_) => " without a limit",
+        }
+    }
+
     /// Completes the sentence "the name is …".
     pub(crate) fn describe(&self) -> String {
         if let Some(cause) = self.limit_or_waiter().filter(|_| !self.is_nested) {
@@ -229,7 +240,11 @@ impl Contention {
             }
             _ if self.is_own => "held by this client itself".to_owned(),
             None | Some("") => "still taken".to_owned(),
-            Some(label) => format!("held by {label}{}", self.terms_of_detached().unwrap_or_default()),
+            Some(label) => format!(
+                "held by {label}{}{}",
+                self.kind_of_rival(),
+                self.terms_of_detached().unwrap_or_default()
+            ),
         }
     }
 

@@ -15,15 +15,14 @@
 use std::time::Duration;
 
 use futures_util::future::try_join;
-use serde::{Deserialize, Serialize};
 
 use super::{Error, InvalidLock, Lock, names_of};
 use crate::engine::acquire::{FIRST_WAIT, Waiting, readers};
 use crate::kit::call_context::end_attempt;
+use crate::kit::limit::{Caller, Limit, Reset};
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Fenced, FencedStore, FencedValue,
-    HoldMode, Inspection, Lease, LeaseClient, LeaseName, Permits, PollWaiter, Semaphore, Settings,
-    TryAcquire, Waiter,
+    HoldMode, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
 };
 
 const CURRENT: &str = Semaphore::LIMIT_KEY;
@@ -32,106 +31,6 @@ const LAST_SET: &str = "set";
 /// How many turns at the guard a refused caller gives a waiter to store another limit. Other callers take turns too.
 /// They count from its arrival, so that its own wait for the guard does not make a try later.
 const GUARD_TURNS: u32 = 10;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Limit {
-    /// One in a pause: the format has no limit of zero.
-    limit: u32,
-    is_changing: bool,
-    /// It was [set](LeaseClient::set_limit), and applies whatever limit a caller gives.
-    #[serde(default)]
-    is_set: bool,
-    /// The earlier, higher limit, while permits above the current one may be held.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    lowered_from: Option<u32>,
-    /// It was set to zero. Always written, as `is_set` is: 0.1.6 replaces a record without them by the last set limit.
-    #[serde(default)]
-    is_paused: bool,
-    /// While it is set, the limit that callers gave before, if that is known.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    of_callers: Option<u32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    reset: Option<Reset>,
-    /// In the copy of the last set limit: the write of this or an earlier one may still be under way.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    is_unconfirmed: bool,
-}
-
-/// The state of a limit that was reset. Callers may have been given a new one while it was set.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum Reset {
-    /// The next caller to arrive decides the limit, also while it is in use. Until then, each waiter applies its own.
-    Open,
-    /// Those who have waited since before the decision follow it.
-    Decided,
-}
-
-/// What a call asks of a semaphore.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
-    pub(super) limit: u32,
-    pub(super) permits: u32,
-    /// Only the first permit will do.
-    pub(super) needs_first: bool,
-    pub(super) is_arriving: bool,
-}
-
-impl Limit {
-    /// The limit that a caller gives.
-    pub(super) fn plain(limit: u32) -> Self {
-        Limit { limit, ..Limit::default() }
-    }
-
-    pub(super) fn encoded(self) -> Vec<u8> {
-        serde_json::to_vec(&self).unwrap_or_default()
-    }
-
-    /// What `caller` asks for under this limit.
-    pub(super) fn terms(self, caller: Caller) -> Permits {
-        let extra = u32::from(mutant!(PermitBeyondLimit));
-        let usable = if caller.needs_first { 1 } else { self.limit + extra };
-        let (capacity, span) = (self.capacity() + extra, self.span() + extra);
-        Permits { capacity, usable, span, ..Permits::new(caller.permits, self.limit) }
-    }
-
-    /// Whether `caller` can use this limit as it is.
-    fn admits(self, caller: Caller) -> bool {
-        let agrees = match (self.reset, caller.is_arriving) {
-            (Some(Reset::Open), true) => false,
-            (Some(Reset::Decided), false) => caller.permits <= self.limit,
-            _ => self.limit == caller.limit,
-        };
-        !self.is_changing && (self.is_set || agrees)
-    }
-
-    /// The number of permits up to which callers are admitted.
-    fn capacity(self) -> u32 {
-        if self.is_paused && !mutant!(PauseAdmitsOne) { 0 } else { self.limit }
-    }
-
-    /// A plain `limit` that still counts the permits of this one.
-    fn changed_to(self, limit: u32) -> Limit {
-        let lowered_from =
-            Some(self.span()).filter(|span| *span > limit && !mutant!(LoweredLimitForgetsHolders));
-        Limit { limit, lowered_from, ..Limit::default() }
-    }
-
-    /// The limit that callers give. Unknown if one was set before the first of them, or by an earlier release.
-    fn given(self) -> Option<u32> {
-        if self.is_set { self.of_callers } else { Some(self.limit) }
-    }
-
-    /// The limit that a reset leaves.
-    fn without_override(self) -> u32 {
-        self.of_callers.unwrap_or(self.limit)
-    }
-
-    /// The number of permits that may be held.
-    fn span(self) -> u32 {
-        self.lowered_from.unwrap_or(0).max(self.limit)
-    }
-}
 
 /// What garbage collection did with a limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -183,11 +82,7 @@ impl LimitRecord {
 
     /// A stored limit, and the bytes that an attempt compares.
     fn parse(&self, value: Option<FencedValue>) -> Result<Option<(Limit, Vec<u8>)>, BackendError> {
-        let parse = |text: Vec<u8>| {
-            let limit: Limit = serde_json::from_slice(&text).ok()?;
-            let numbers = [limit.limit, limit.span(), limit.without_override()];
-            numbers.iter().all(|number| (1..=Lock::LIMIT_MAX).contains(number)).then_some((limit, text))
-        };
+        let parse = |text: Vec<u8>| Limit::decoded(&text).map(|limit| (limit, text));
         value.map(|value| parse(value.value).ok_or_else(|| self.client.unreadable(&self.name))).transpose()
     }
 

@@ -45,6 +45,7 @@ pub use zone::Zone;
 
 use crate::engine::acquire::{Role, Waiting};
 use crate::engine::unwind;
+use crate::kit::limit::{Caller, Limit};
 use crate::kit::names::Names;
 use crate::{
     Contention, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError,
@@ -90,7 +91,7 @@ impl LeaseClient {
 
 impl Lock {
     /// The largest [limit](Lock::limit).
-    pub const LIMIT_MAX: u32 = 1_000;
+    pub const LIMIT_MAX: u32 = Limit::MAX;
 
     fn exclusive(name: Result<LeaseName, NameError>, options: Options) -> Self {
         Lock { name, options, is_shared: false, limit: None, permits: None, needs_first_permit: false }
@@ -114,7 +115,7 @@ impl Lock {
     }
 
     /// Takes one of `limit` permits of a semaphore. Each permit is an exclusive lease named `NAME#permit-K`, and its
-    /// token orders the holders of that permit only. Permits do not exclude a lock on `NAME` itself.
+    /// token orders the holders of that permit only. No permit is held beside an exclusive or a shared lock on `NAME`.
     ///
     /// Waiters are served in order. While a permit is taken or a caller waits, another limit fails with [`Error::LimitMismatch`], unless the
     /// limit was [set](LeaseClient::set_limit). The store needs fenced values.
@@ -216,7 +217,7 @@ impl Lock {
             // Boxed, so that they do not enlarge the future of an exclusive lock.
             Mode::Permit { of: limit } => {
                 let (permits, needs_first) = (self.permits.unwrap_or(1), self.needs_first_permit);
-                let caller = limit::Caller { limit, permits, needs_first, is_arriving: false };
+                let caller = Caller { limit, permits, needs_first, is_arriving: false };
                 Box::pin(permits::acquire(waiting, name, settings, caller)).await
             }
             _ => Box::pin(shared::acquire(waiting, name, settings)).await,

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use async_trait::async_trait;
 
 use super::Error;
-use super::limit::{Caller, Limit, LimitRecord};
+use super::limit::LimitRecord;
 use crate::engine::acquire::Waiting;
 use crate::engine::modes::{Limits, Route};
+use crate::kit::limit::{Caller, Limit};
 use crate::types::sync::MutexExt;
 use crate::{AcquireError, BackendError, Contention, ErrorKind, Lease, LeaseName, Permits, Settings};
 

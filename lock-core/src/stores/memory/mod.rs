@@ -177,8 +177,9 @@ impl LeaseBackend for MemoryBackend {
                 }
             },
         };
-        let attempt = attempt.map_err(|e| self.no_token("acquire", e).with_name(name))?;
-        if matches!(attempt, Attempt::Granted(_)) {
+        let mut attempt = attempt.map_err(|e| self.no_token("acquire", e).with_name(name))?;
+        if let Attempt::Granted(grant) = &mut attempt {
+            grant.is_unrivalled = request.rival.as_ref().is_some_and(|rival| contents.lacks(rival, now));
             let was_queued = contents.queues.remove(name, request.owner);
             drop(contents);
             if was_queued && semaphore.is_some() {
@@ -251,6 +252,7 @@ impl LeaseBackend for MemoryBackend {
                 .contains(&Declared::Yes)
                 .then_some(self),
             grants_permits: self.profile.shared == Declared::Yes,
+            checks_rivals: true,
             ..Facets::default()
         }
     }

@@ -1,6 +1,7 @@
 //! Several permits of a semaphore in one step.
 
 use super::Contents;
+use crate::backend::Rival;
 use crate::{
     AcquireRequest, Attempt, BootTime, Claim, Contention, Grant, LeaseName, Mode, Permits, Record, Semaphore,
     TokenError,
@@ -9,6 +10,14 @@ use crate::{
 impl Contents {
     fn live(&self, name: &LeaseName, now: BootTime) -> Option<&Record> {
         self.records.get(name).filter(|record| record.is_live(now))
+    }
+
+    pub(super) fn lacks(&self, rival: &Rival, now: BootTime) -> bool {
+        match rival {
+            Rival::Lock(name) => self.live(name, now).is_none(),
+            // Making the name takes an allocation.
+            Rival::Permits(_) => self.fenced.is_empty() || !self.fenced.contains_key(&rival.stored_name()),
+        }
     }
 
     /// The indexes that `claim` would be granted now, or why it has to wait.

@@ -1,0 +1,199 @@
+//! How a name's lock and its permits exclude each other.
+//!
+//! They are different leases, so each side looks at the other's after its own grant, and gives that back if one is taken. Of
+//! two that overlap, the later one sees the earlier one. A store can [spare the look](crate::Facets::checks_rivals).
+//!
+//! No permit is held without a limit record, so a lock that finds none looks no further. The caller for a permit therefore
+//! looks at the lock only while that record exists.
+//!
+//! Both kinds wait in the semaphore's queue. A lock takes the queue's lease as a waiter for all permits, and yields to anybody
+//! else in that queue. This provides only fairness: mutual exclusion never depends on it.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use futures_util::future::{Either, select};
+
+use super::{Role, Waiting, readers};
+use crate::backend::Rival;
+use crate::engine::modes::REFRESH;
+use crate::kit::limit::Limit;
+use crate::{
+    AcquireError, BackendError, Contention, Effect, ErrorKind, HolderInfo, Inspection, Lease, LeaseClient,
+    LeaseName, Semaphore, Settings, Wait, Waiter,
+};
+
+/// Between two waits that only keep an entry in the queue. Its turn may have come, and then they return at once.
+const ENTRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// What one acquire knows of the other kind of its name.
+pub(super) struct Rivalry {
+    semaphore: Semaphore,
+    wants_permits: bool,
+    /// It then looks before each attempt too, because a grant that it gives back costs it its place in the queue.
+    pub(super) has_met: bool,
+    /// The lease of the semaphore's queue, and the number of permits that it claims.
+    gate: Option<Box<(Lease, u32)>>,
+}
+
+impl Rivalry {
+    /// None if the name can have no permits.
+    pub(super) fn new(client: &LeaseClient, name: &LeaseName, role: Role) -> Option<Self> {
+        let has_permits = role != Role::Internal && client.backend().facets().fenced.is_some();
+        let semaphore = has_permits.then(|| Semaphore::named(name)).flatten()?;
+        Some(Rivalry { semaphore, wants_permits: role == Role::Permit, has_met: false, gate: None })
+    }
+
+    pub(super) fn rival(&self) -> Rival {
+        let name = self.semaphore.name().clone();
+        if self.wants_permits { Rival::Lock(name) } else { Rival::Permits(name) }
+    }
+
+    /// The refusal, if the other kind is in the way. If that is still the holder of `earlier`, the refusal shows it.
+    pub(super) async fn look(
+        &mut self,
+        client: &LeaseClient,
+        earlier: Option<&Contention>,
+    ) -> Result<Option<Contention>, BackendError> {
+        let (leases, queue) = match self.read(client).await {
+            // A login may be confined to the records of its own kind. It has just been granted one, or will ask for it.
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
+            read => read?,
+        };
+        let taken = leases.iter().filter(|lease| lease.is_taken());
+        let is_same = |lease: &&Inspection| earlier.is_some_and(|seen| shows(seen, lease));
+        let seen = match (taken.clone().find(is_same).or(taken.max_by_key(|lease| lease.free_in)), queue) {
+            (Some(lease), _) => {
+                let holder = lease.holder().cloned();
+                let is_new = holder.is_some() && earlier.is_some_and(|seen| !shows(seen, lease));
+                let seen = Contention::new(holder, lease.free_in);
+                Contention { rival: Some(lease.name.clone()), is_transient: is_new, ..seen }
+            }
+            (None, Some(queue)) if queue.is_taken() || queue.waiting > Some(0) => {
+                Contention { rival: Some(queue.name), is_reserved_for_waiter: true, ..Contention::default() }
+            }
+            (None, _) => return Ok(None),
+        };
+        self.has_met = true;
+        Ok(Some(seen))
+    }
+
+    /// The leases of the other kind, and the semaphore's queue if the caller has to yield to it.
+    async fn read(
+        &self,
+        client: &LeaseClient,
+    ) -> Result<(Vec<Inspection>, Option<Inspection>), BackendError> {
+        if self.wants_permits {
+            return Ok((client.inspect_many(std::slice::from_ref(self.semaphore.name())).await?, None));
+        }
+        let Some(limit) = stored_limit(client, &self.semaphore).await? else { return Ok((Vec::new(), None)) };
+        let mut names = self.semaphore.permits(limit.span());
+        // The waiters of a paused semaphore would keep the lock out until the pause ends.
+        let yields = limit.capacity() > 0 && self.gate.as_ref().is_none_or(|gate| gate.0.check().is_err());
+        names.extend(yields.then(|| self.semaphore.queue()));
+        let mut leases = client.inspect_many(&names).await?;
+        let queue = leases.pop_if(|_| yields);
+        Ok((leases, queue))
+    }
+
+    /// Waits for a lock's turn in the semaphore's queue, and then until all permits are free.
+    pub(super) async fn await_permits(
+        &mut self,
+        client: &LeaseClient,
+        settings: &Settings,
+    ) -> Result<(), AcquireError> {
+        while let Some(limit) = stored_limit(client, &self.semaphore).await? {
+            let count = limit.capacity();
+            if self.gate.as_ref().is_some_and(|gate| gate.1 != count || gate.0.check().is_err()) {
+                self.leave().await;
+            }
+            if count > 0 && self.gate.is_none() {
+                let Some(gate) = take_gate(client, &self.semaphore, count, settings).await? else { continue };
+                self.gate = Some(Box::new((gate, count)));
+            }
+            if are_freed(client, self.semaphore.permits(limit.span())).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits until the lock is free, for [`REFRESH`] at most, and returns whether it is. `waiter` keeps the caller's place.
+    pub(super) async fn await_lock(&self, client: &LeaseClient, waiter: &mut dyn Waiter) -> bool {
+        let staying = async {
+            let seen = Contention::new(None, Some(REFRESH));
+            loop {
+                waiter.wait(&seen).await;
+                client.0.watchdog.sleep_until(client.now() + ENTRY_PAUSE).await;
+            }
+        };
+        let freed = are_freed(client, vec![self.semaphore.name().clone()]);
+        // The next attempt reports an error.
+        matches!(select(pin!(freed), pin!(staying)).await, Either::Left((Ok(true), _)))
+    }
+
+    /// Passes the lease of the semaphore's queue on.
+    pub(super) async fn leave(&mut self) {
+        if let Some(gate) = self.gate.take() {
+            // Boxed, so that it does not enlarge the future of every acquire.
+            Box::pin(gate.0.release_unused()).await;
+        }
+    }
+}
+
+/// Whether `lease` still has the holder that was `seen`.
+fn shows(seen: &Contention, lease: &Inspection) -> bool {
+    let is_seen = |holder: &crate::HolderView| {
+        seen.holder
+            .as_ref()
+            .is_some_and(|it| it.token == holder.token && it.fingerprint == holder.fingerprint)
+    };
+    seen.rival.as_ref() == Some(&lease.name) && lease.holders.iter().any(is_seen)
+}
+
+async fn stored_limit(client: &LeaseClient, semaphore: &Semaphore) -> Result<Option<Limit>, BackendError> {
+    let found = client.bounded("acquire", Effect::None, semaphore.stored_limit(&**client.backend())).await?;
+    Ok(found.map(|found| Limit::decoded(&found.value).unwrap_or_else(Limit::unknown)))
+}
+
+/// The lease of the semaphore's queue, for a waiter that needs `count` permits. None if the limit has changed first.
+async fn take_gate(
+    client: &LeaseClient,
+    semaphore: &Semaphore,
+    count: u32,
+    settings: &Settings,
+) -> Result<Option<Lease>, AcquireError> {
+    // Only the label: the metadata may mark a detached lease.
+    let label = HolderInfo::new(settings.holder.label(), [("", ""); 0]).unwrap_or_default();
+    let settings = readers::internal(client, settings).holder(Semaphore::waiting_for(count, &label));
+    let (queue, mut waiting) = (semaphore.queue(), Waiting::new(client, &settings, Some(Wait::Forever)));
+    let changed = async {
+        loop {
+            client.0.watchdog.sleep_until(client.now() + REFRESH).await;
+            if stored_limit(client, semaphore).await?.is_none_or(|limit| limit.capacity() != count) {
+                return Ok::<_, BackendError>(());
+            }
+        }
+    };
+    match select(waiting.boxed_internal(&queue, &settings), pin!(changed)).await {
+        // The process was paused.
+        Either::Left((Err(AcquireError::GrantedTooLate { .. }), _)) => Ok(None),
+        Either::Left((taken, _)) => taken.map(Some),
+        Either::Right((changed, _)) => changed.map(|()| None).map_err(Into::into),
+    }
+}
+
+/// Waits until none of `names` is taken, for [`REFRESH`] at most, and returns whether that is so.
+async fn are_freed(client: &LeaseClient, names: Vec<LeaseName>) -> Result<bool, BackendError> {
+    let (count, until) = (names.len(), client.now() + REFRESH);
+    let mut watch = client.watch(names).await?;
+    loop {
+        let seen = client.bounded_many(count, watch.inspect()).await?;
+        let (is_free, left) = (!seen.iter().any(Inspection::is_taken), until.since(client.now()));
+        if is_free || left.is_zero() {
+            return Ok(is_free);
+        }
+        let expiry = seen.iter().filter_map(|lease| lease.free_in).max();
+        watch.changed(expiry.map_or(left, |it| it.saturating_add(Duration::from_millis(1)).min(left))).await;
+    }
+}
