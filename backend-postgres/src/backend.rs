@@ -188,6 +188,7 @@ impl LeaseBackend for PostgresBackend {
         facets.forgetful = self.store.config.recovery_delay.then_some(self);
         facets.examine = Some(self);
         facets.grants_permits = self.store.has_modes();
+        facets.checks_rivals = true;
         facets.member = Some(self);
         facets.movable = Some(self);
         facets.sweep = Some(self);

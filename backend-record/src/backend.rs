@@ -169,6 +169,7 @@ impl LeaseBackend for RecordBackend {
         facets.convert = Some(self);
         facets.pause = Some(client);
         facets.forgetful = client.pool.server.get().is_some().then_some(self);
+        facets.checks_rivals = true;
         facets.waiters = client.options.has_queue.then_some(client);
         if client.options.can_list {
             facets.admin = Some(client);

@@ -186,6 +186,7 @@ impl LeaseBackend for RedisBackend {
         facets.waiters = Some(self);
         facets.convert = Some(self);
         facets.grants_permits = self.store.grants_permits();
+        facets.checks_rivals = true;
         if self.store.config.recovery_delay {
             facets.forgetful = Some(self);
         }

@@ -40,6 +40,7 @@ pub(crate) mod recovery;
 pub(crate) mod release;
 pub(crate) mod renew;
 pub(crate) mod revoke;
+pub(crate) mod rivals;
 pub(crate) mod semaphore;
 pub(crate) mod shared;
 pub(crate) mod skew;
