@@ -91,14 +91,17 @@ const FRAGMENTS: &[(&str, &str)] = &[
         "(coalesce(l.revoked_at < now(), true) AND NOT EXISTS (SELECT FROM leasehold.fence_values AS v \
          WHERE v.name = 'leasehold:limit/' || $1 AND v.key = 'limit'))",
     ),
-    // Follows the grant of permits, and returns a row if the lock of `semaphore.name` is free. It locks and marks that name's row, so a
-    // grant of the lock either precedes it and is seen, or follows its commit and sees the mark.
+    // Follows the grant of permits, and returns whether the lock of `semaphore.name` is free in both modes, or no row.
+    // It locks and marks that name's row, so a grant of the lock either precedes it and is seen, or follows its commit and sees
+    // the mark. An expiry on 1970-01-02 is the claim of an advisory grant.
     (
         "{mark_lock}",
         "INSERT INTO leasehold.leases AS k (name, token, token_at, expires_at, acquired_at, revoked_at) \
          SELECT name, 1, now(), 'epoch', now(), clock_timestamp() FROM semaphore \
          ON CONFLICT (name) DO UPDATE SET revoked_at = clock_timestamp() \
-         WHERE k.format = 1 AND k.expires_at <= clock_timestamp() RETURNING k.name",
+         WHERE k.format = 1 AND k.expires_at <= clock_timestamp() \
+         RETURNING k.expires_at <> timestamptz '1970-01-02 00:00+00' AND NOT EXISTS \
+         (SELECT FROM leasehold.locks AS o WHERE o.name = k.name AND o.expires_at > clock_timestamp()) AS is_free",
     ),
     ("{limit}", "SELECT v.value FROM leasehold.fence_values AS v WHERE v.name = $12 AND v.key = 'limit'"),
     ("{is_live e}", "e BETWEEN {now_ms}::text AND ({now_ms} + {entry_ms_max})::text"),

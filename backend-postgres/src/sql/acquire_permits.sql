@@ -86,7 +86,7 @@ WITH ahead AS MATERIALIZED (
        AND EXISTS (SELECT FROM unnest(l.queue) AS e WHERE right(e, 8) = {ticket})
  RETURNING CASE WHEN l.queue IS NOT NULL THEN concat(pg_notify($14, {next l} || chr(10) || $1), pg_notify($14, $1)) END
 )
-SELECT g.names, g.tokens, EXISTS (SELECT FROM marked) AS is_lock_free, {now_us} AS server_us,
+SELECT g.names, g.tokens, EXISTS (SELECT FROM marked WHERE is_free) AS is_lock_free, {now_us} AS server_us,
        t.is_admitted, t.is_outdated, t.rows_needed, t.largest_ahead, t.end_ms - {now_ms} AS ahead_ms,
        (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0) AS floor,
        {acquire_columns}

@@ -2,5 +2,5 @@
 --
 -- $1 the semaphore's name
 -- Returns a row if its lock is free.
-WITH semaphore AS (SELECT $1::text AS name)
-{mark_lock}
+WITH semaphore AS (SELECT $1::text AS name), marked AS ({mark_lock})
+SELECT is_free FROM marked WHERE is_free

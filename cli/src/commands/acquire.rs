@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use leasehold::history::Recorder;
 use leasehold::{
-    AcquireError, Contention, Detachable, Error, HoldMode, HolderInfo, Lease, LeaseClient, LeaseName, Lock,
-    Settings, Watchdog,
+    AcquireError, Contention, Detachable, Error, HolderInfo, Lease, LeaseClient, LeaseName, Lock, Settings,
+    Watchdog,
 };
 use serde_json::json;
 use signal_hook::consts::{SIGABRT, SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGXFSZ};
@@ -201,7 +201,7 @@ impl Acquiring<'_> {
             return Ok(());
         }
         let seen = holders(client, name).await?;
-        if seen.holders.iter().any(|it| it.mode != HoldMode::Permit && runs.contains(&it.view.fingerprint)) {
+        if seen.holders.iter().any(|it| runs.contains(&it.view.fingerprint)) {
             return Err(Failure::usage(format_args!(
                 "{name:?} is held by the run that this command is part of, so it would wait forever; nothing was acquired. Use the lease that is held (LEASEHOLD_TOKEN), or another name"
             )));

@@ -271,10 +271,13 @@ fn a_run_that_would_wait_for_an_ancestor_fails_at_once() {
         ("--shared j, -x j", 64),
         ("-x j, -x k, -x j", 64),
         ("--limit=2 j, --limit=2 j, --limit=2 j", 64),
+        ("-x j, --limit=2 j", 64),
+        ("--shared j, --limit=2 j", 64),
+        ("--limit=2 j, -x j", 64),
+        ("--limit=2 j, --shared j", 64),
         ("-x j, -n j", 75),
         ("--shared j, --shared j", 0),
         ("--limit=2 j, --limit=2 j", 0),
-        ("-x j, --limit=2 j", 0),
         (&other_store, 0),
     ] {
         let nested = runs.split(", ").flat_map(|run| [LEASEHOLD, "run"].into_iter().chain(run.split(' ')));

@@ -48,6 +48,19 @@ fn steps_wait_for_the_first_permit_of_a_raised_limit() {
 }
 
 #[test]
+fn a_refusal_names_the_holder_of_the_other_kind() {
+    let bench = Bench::new();
+    for (outer, inner, kind) in [("--limit=2", "-x", "with a permit"), ("-x", "--limit=2", "without a limit")]
+    {
+        let ran = run(&bench, &[outer, "--label=outer", "j"], &format!("$0 run -n {inner} j true"));
+        assert!(
+            ran.code == 75 && ran.stderr.contains("held by outer") && ran.stderr.contains(kind),
+            "{ran:?}"
+        );
+    }
+}
+
+#[test]
 fn a_pause_holds_back_a_nested_run_until_the_reset() {
     let bench = Bench::new();
     let job = "$0 limit j 0; $0 run --limit=2 j touch ran";

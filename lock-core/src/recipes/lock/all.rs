@@ -7,6 +7,7 @@ use futures_util::FutureExt;
 use futures_util::future::{Either, join_all, select, select_all};
 
 use super::{Error, InvalidLock, Lock, Options, shared};
+use crate::engine::acquire::Role;
 use crate::engine::{scope, unwind};
 use crate::{Lease, LeaseClient, LeaseName, LeaseOver, NameError, Settings, Token, Wait};
 
@@ -84,7 +85,8 @@ impl LockAll {
         }
         // Before any wait: the holder of an earlier name may be waiting for the caller's.
         for (name, is_shared) in &names {
-            if let Some(seen) = waiting.nested_conflict(name, *is_shared).await {
+            let role = if *is_shared { Role::Reader } else { Role::Lock };
+            if let Some(seen) = waiting.nested_conflict(name, role).await {
                 return Err(waiting.timed_out(name, seen).into());
             }
         }

@@ -14,7 +14,7 @@ use crate::engine::clean_up::position::Position;
 use crate::kit::fence::high_water_mark;
 use crate::kit::kinds::{RecordKind, Removal};
 use crate::kit::readers::forget_if_ended;
-use crate::{BackendError, Contention, Effect, ErrorKind, Inspection, LeaseClient, LeaseName, Token};
+use crate::{BackendError, Effect, ErrorKind, LeaseClient, LeaseName, Token};
 
 const OP: &str = "collect";
 /// The most records that are examined at once.
@@ -206,12 +206,8 @@ impl LeaseClient {
             let refusal = BackendError::refusal(ErrorKind::ConfigInvalid, profile.name, OP, message);
             return Err(refusal.with_name(name).into());
         }
-        // Permits do not exclude the lock, and their jobs can be fenced by this mark.
-        let permit = self.inspect_permits(name).await?.into_iter().find(Inspection::is_taken);
-        if permit.is_some() || self.is_used_elsewhere(name).await? {
-            let seen = permit.map(|permit| Contention::new(permit.holder().cloned(), permit.free_in));
-            let seen = Box::new(seen.unwrap_or_default());
-            return Err(Error::Held { name: name.clone(), waited: Duration::ZERO, seen });
+        if self.is_used_elsewhere(name).await? {
+            return Err(Error::Held { name: name.clone(), waited: Duration::ZERO, seen: Box::default() });
         }
         let ttl = FORGET_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let lease = self.lock(name).ttl(ttl).wait(Duration::ZERO).acquire_for_removal().await?;
