@@ -1,7 +1,7 @@
 //! A name's lock beside its permits.
 
 use futures_util::future::join;
-use leasehold_core::{Contention, Error, Lease, LeaseName, Lock};
+use leasehold_core::{Contention, Error, Lease, LeaseBackend, LeaseName, Lock};
 
 use super::SOON;
 use super::lock::lock;
