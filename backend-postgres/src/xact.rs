@@ -10,6 +10,9 @@
 //! The name has no TTL. Set `idle_in_transaction_session_timeout`, as below, so that a frozen client does not keep it. That
 //! timeout also frees the name of a client that works elsewhere for so long, and nothing tells that client.
 //!
+//! A failover can lose an advisory lease whose holder still works. For 30 s after one, attempts therefore fail with
+//! [`XactError::Recovering`], unless the standby was synchronous or no client has ever taken a lease in the schema.
+//!
 //! ```no_run
 //! # use sqlx::{Connection, PgConnection};
 //! # #[tokio::main(flavor = "current_thread")]
@@ -28,17 +31,27 @@
 //! # }
 //! ```
 
-use leasehold_core::{LeaseName, Token};
-use sqlx::{Executor as _, Postgres, Row as _, Transaction};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use leasehold_core::backend::Promotion;
+use leasehold_core::{BootTime, LeaseName, Token};
+use sqlx::postgres::PgRow;
+use sqlx::{AssertSqlSafe, Executor as _, Postgres, Row as _, Transaction};
 
 use crate::Namespace;
-use crate::statements::Statement;
+use crate::conn::survey::{Survey, survey_sql};
+use crate::statements::{Literal, Statement};
 
 /// Leases for the length of a transaction, in one namespace. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Xact {
     acquire: Statement,
     name: Statement,
+    /// None if the recovery delay is off.
+    survey: Option<Arc<str>>,
+    /// The last promoted server process, and since when it is known to be the primary.
+    promoted: Arc<Mutex<Option<(String, Instant)>>>,
 }
 
 /// The result of an attempt.
@@ -62,6 +75,12 @@ pub enum XactError {
     /// The row of the name was not written by leasehold, or by a newer version.
     #[error("the row of this name was not written by leasehold, or by a newer version: nothing was granted")]
     Corrupt,
+    /// The server has failed over, or restarted without `fsync`. Try again after this long.
+    #[error(
+        "the server has restarted or failed over, and may have forgotten leases that are still held; nothing is granted for another {}s",
+        .0.as_millis().div_ceil(1000)
+    )]
+    Recovering(Duration),
     /// The query failed. After a serialisation failure (40001), retry in a new transaction.
     #[error("the request for the lease failed: {0}")]
     Sqlx(#[from] sqlx::Error),
@@ -76,7 +95,31 @@ impl Xact {
         Xact {
             acquire: Statement::new(include_str!("sql/xact.sql"), namespace),
             name: Statement::new(include_str!("sql/lock_name.sql"), namespace),
+            survey: Some(survey_sql(namespace).into()),
+            promoted: Arc::default(),
         }
+    }
+
+    /// Grants names at once after a failover, as `recovery_delay=0` does. That is safe if only transactions take them.
+    #[must_use]
+    pub fn without_recovery_delay(self) -> Self {
+        Xact { survey: None, ..self }
+    }
+
+    /// Fails during the recovery delay of the server that has answered `survey`.
+    fn refuse_recovering(&self, survey: &PgRow) -> Result<(), XactError> {
+        // As local, so that a new server is used at once.
+        let mut server = Survey::read(survey)?.incarnation(true, BootTime::ZERO..BootTime::ZERO);
+        if let Promotion::Ago(at_least) = &mut server.promotion {
+            // The server's own bound starts anew with each checkpoint.
+            let mut promoted = self.promoted.lock().unwrap_or_else(PoisonError::into_inner);
+            promoted.take_if(|(process, _)| *process != server.process);
+            let now = Instant::now();
+            let (_, since) = promoted.get_or_insert_with(|| (server.process.clone(), now));
+            *since = now.checked_sub(*at_least).map_or(*since, |shown| shown.min(*since));
+            *at_least = (now - *since).max(*at_least);
+        }
+        server.recovers_in().map_or(Ok(()), |left| Err(XactError::Recovering(left)))
     }
 
     /// Makes one attempt inside `transaction`, without waiting for a holder. If the name is acquired inside a
@@ -100,9 +143,13 @@ impl Xact {
             _ => XactError::Sqlx(error),
         };
         for is_first in [true, false] {
-            // Not prepared by name: the transaction may be one behind a pooler.
-            let query = self.acquire.query().bind(name.as_str().to_owned()).persistent(false);
-            let row = (**transaction).fetch_one(query).await.map_err(missing)?;
+            // As text: the survey then costs no round trip, and a pooler has no statement to keep.
+            let survey = self.survey.as_ref().filter(|_| is_first);
+            let text = survey.map_or_else(String::new, |survey| format!("{survey}; "));
+            let text = text + &self.acquire.with(&[Literal::Name(name)]);
+            let mut rows = (**transaction).fetch_all(AssertSqlSafe(text)).await.map_err(missing)?;
+            let row = rows.pop().ok_or(sqlx::Error::RowNotFound)?;
+            rows.first().map_or(Ok(()), |survey| self.refuse_recovering(survey))?;
             if let Some(token) = row.try_get::<Option<i64>, _>("granted")? {
                 return Token::try_from(token).map(XactAttempt::Granted).map_err(|_| XactError::Corrupt);
             }

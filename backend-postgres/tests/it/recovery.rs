@@ -5,9 +5,11 @@ use std::time::{Duration, Instant};
 use leasehold_core::{
     Examine as _, Lease, LeaseBackend as _, LeaseClient, Settings, TryAcquire, Wait, Watchdog,
 };
+use leasehold_postgres::xact::{Xact, XactAttempt, XactError};
 use leasehold_postgres::{Mode, Namespace, Pooler, PostgresBackend, PostgresConfig, rights_sql, schema_sql};
 use leasehold_testkit::postgres::{PgBouncer, PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Framing, Proxy};
+use sqlx::Connection as _;
 
 use crate::support::*;
 
@@ -266,4 +268,35 @@ async fn a_new_client_sends_no_statement_for_the_note() {
         sent.push(backend.counters().statements);
     }
     assert_eq!(sent[0], sent[1]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_waits_for_a_forgotten_advisory_lease() {
+    let (site, xact) = (Site::with_standby(), Xact::default());
+    let try_on = async |server: &PostgresServer, xact: &Xact| {
+        let mut db = user(server).await;
+        run(&mut db, "SET ROLE app").await;
+        let mut transaction = db.begin().await.expect("begun");
+        let attempt = xact.try_acquire(&mut transaction, &name("n")).await;
+        transaction.rollback().await.expect("rolled back");
+        attempt
+    };
+    let holder = site.client(|config| config.mode = Mode::Advisory).await;
+    hold(&holder, "earlier", TTL).await;
+    assert!(matches!(try_on(&site.primary, &xact).await, Ok(XactAttempt::Granted(_))));
+    site.lag().await;
+    let _missed = hold(&holder, "n", TTL).await;
+    site.fail_over();
+    let left = async || match try_on(site.standby(), &xact).await {
+        Err(XactError::Recovering(left)) => left,
+        other => panic!("{other:?}"),
+    };
+    let first = left().await;
+    site.standby().sql("CHECKPOINT");
+    assert!(first > TTL / 3 && left().await < first, "a checkpoint does not start the delay again");
+    let hasty = Xact::default().without_recovery_delay();
+    assert!(matches!(try_on(site.standby(), &hasty).await, Ok(XactAttempt::Granted(_))));
+    site.standby().sql("DELETE FROM leasehold.fence_values");
+    let unused = try_on(site.standby(), &xact).await;
+    assert!(matches!(unused, Ok(XactAttempt::Granted(_))), "without lease clients: {unused:?}");
 }

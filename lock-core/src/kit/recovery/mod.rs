@@ -131,6 +131,16 @@ async fn judge(
     Ok(Arc::new(Verdict { age: note.age(&server), note, server, survivors: Mutex::default() }))
 }
 
+impl Incarnation {
+    /// What is left of the recovery delay for a grant that has no TTL and passes through no client. It counts as the default TTL.
+    /// There is no delay without a [note](Incarnation::note), since no client has then left a lease.
+    pub fn recovers_in(&self) -> Option<Duration> {
+        let stored = Note::decode(self.note.as_ref()?.as_deref())?;
+        let age = Note::of(self, Some(&stored), None).age(self)?;
+        (deadline::DEFAULT_TTL + deadline::drift(deadline::DEFAULT_TTL)).checked_sub(age)
+    }
+}
+
 impl Verdict {
     /// When a delay of `ttl` ends, if that is after `now`.
     fn delays_until(&self, ttl: Duration, now: BootTime) -> Option<BootTime> {
