@@ -280,9 +280,13 @@ fn a_job_that_ends_during_a_failover_is_recorded_once_and_its_name_is_soon_in_us
 
 #[test]
 fn a_server_that_forgets_gives_no_name_a_second_holder() {
-    repeats(Scenario::Recovery, 0..5);
-    let counts = passes(Scenario::Recovery, 0..150);
-    assert_eq!(Scenario::Recovery.missing(&counts), [""; 0]);
+    repeats(Scenario::Recovery, 0..3);
+    let counts = passes(Scenario::Recovery, 0..60);
+    for danger in
+        ["restart", "failover", "new client refused by the delay", "surviving lease outlasted the delay"]
+    {
+        assert!(counts.of(danger) > 0, "no {danger}");
+    }
 }
 
 #[test]

@@ -247,6 +247,9 @@ pub struct Facets<'a> {
     /// The list of a backend that has pending writes of its own. Its clients put theirs on it too.
     #[doc(hidden)]
     pub pending: Option<&'a std::sync::Arc<crate::types::pending::PendingWrites>>,
+    /// Takes the place of `forgetful` in a client's backend.
+    #[doc(hidden)]
+    pub recovery: Option<&'a dyn super::incarnation::RecoveryDelay>,
     /// The record layer's pauses.
     #[doc(hidden)]
     pub pause: Option<&'a dyn super::pause::PauseRivals>,

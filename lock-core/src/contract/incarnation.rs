@@ -1,5 +1,6 @@
 //! What a store provides so that clients can wait for the grants that its server has forgotten.
 
+use std::fmt::Debug;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -7,7 +8,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 
 use crate::types::sync::MutexExt;
-use crate::{BackendError, BootTime, FencedStore, LeaseBackend, LeaseName, Token};
+use crate::{
+    AcquireRequest, BackendError, BootTime, Contention, FencedStore, LeaseBackend, LeaseName, Token,
+};
 
 /// A store whose server can lose acknowledged grants in a restart or a failover. After such an event its clients grant nothing for
 /// one TTL, which is the recovery delay. A backend implements [`Forgetful::incarnation`], and offers itself as
@@ -46,6 +49,13 @@ pub trait Forgetful: LeaseBackend {
         let Some(values) = self.facets().fenced else { return Ok(()) };
         values.put(&Incarnation::note_name(), &incarnation.note_key(), note, Token::FIRST).await.map(drop)
     }
+}
+
+/// The recovery delay of a store, for refusals that its client has concluded from reads.
+#[async_trait]
+pub trait RecoveryDelay: Debug + Send + Sync {
+    /// Fails as an acquire would, if a name that `request` depends on is in its delay. What was `seen` may then be outdated.
+    async fn confirm_refusal(&self, request: &AcquireRequest, seen: &Contention) -> Result<(), BackendError>;
 }
 
 /// One server process in one term as the primary, and what it knows about its durability.

@@ -59,6 +59,8 @@ pub(super) struct History {
     pub(super) calls: Vec<Call>,
     pub(super) holds: Vec<Hold>,
     pub(super) is_done: bool,
+    /// The semaphore has the name of the lock.
+    pub(super) has_one_name: bool,
 }
 
 impl History {
@@ -100,7 +102,9 @@ impl History {
     fn is_one_too_many(&self, hold: &Hold) -> bool {
         let beside = self.holds.iter().filter(|other| (other.from..=other.until).contains(&hold.from));
         let count = |kind| beside.clone().filter(|other| other.kind == kind).count();
+        let has_both = count(Kind::Permit) > 0 && count(Kind::Writer) + count(Kind::Reader) > 0;
         match hold.kind {
+            _ if self.has_one_name && has_both => true,
             Kind::Writer => count(Kind::Writer) + count(Kind::Reader) > 1,
             Kind::Reader => count(Kind::Writer) > 0,
             Kind::Permit => count(Kind::Permit) > LIMIT as usize,

@@ -38,6 +38,7 @@ pub(crate) const REQUIRED: &[&str] = &[
     "wait served after the delay",
 ];
 
+const LOCK: &str = "table";
 /// How often a holder checks its lease.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
@@ -48,6 +49,8 @@ struct Stage {
     store: Store,
     setup: Setup,
     ttl: u64,
+    /// The name of the semaphore.
+    pool: &'static str,
     /// When the tasks begin no further call.
     ends: u64,
     history: Arc<Mutex<History>>,
@@ -79,9 +82,9 @@ impl Stage {
             let client = renewed.as_ref().map_or_else(|| client.clone(), |new| new());
             let kind = [Kind::Writer, Kind::Reader, Kind::Permit][rng.usize(..3)];
             let lock = match kind {
-                Kind::Writer => client.lock("table"),
-                Kind::Reader => client.lock("table").shared(),
-                Kind::Permit => client.lock("pool").limit(LIMIT),
+                Kind::Writer => client.lock(LOCK),
+                Kind::Reader => client.lock(LOCK).shared(),
+                Kind::Permit => client.lock(self.pool).limit(LIMIT),
             };
             let (lock, is_try, began) =
                 (lock.ttl(Duration::from_nanos(self.ttl)), rng.bool(), self.time.get());
@@ -170,7 +173,9 @@ fn run(mut cluster: Cluster, setup: Setup) -> History {
         net.set_latency(number, cluster.rng.u64(..25 * MS));
     }
     let (store, ends) = (Store::new(&time, setup), length + ttl * (3 * events + 3));
-    let stage = Stage { time, net, store, setup, ttl, ends, history: Arc::default() };
+    let pool = if cluster.rng.bool() { "pool" } else { LOCK };
+    let history = Arc::new(Mutex::new(History { has_one_name: pool == LOCK, ..History::default() }));
+    let stage = Stage { time, net, store, setup, ttl, pool, ends, history };
     let (shared, mut rng) = (stage.clone(), cluster.rng.fork());
     cluster.run_with_faults(move |number, _, clock| {
         let timeout = shared.timeout();

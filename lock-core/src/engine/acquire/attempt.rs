@@ -136,7 +136,7 @@ impl<'a> Pursuit<'a> {
         if let Some(rivalry) = rivalry.as_mut().filter(|rivalry| rivalry.has_met && !self.unclear)
             && let Some(seen) = Box::pin(rivalry.look(client, None)).await?
         {
-            return Ok(self.refused(seen));
+            return self.refused(seen).await;
         }
         let mut floor = None;
         loop {
@@ -157,7 +157,7 @@ impl<'a> Pursuit<'a> {
                         Some(rivalry) => Box::pin(rivalry.look(client, None)).await.ok().flatten(),
                         None => None,
                     };
-                    return Ok(self.refused(cause.unwrap_or(seen)));
+                    return self.refused(cause.unwrap_or(seen)).await;
                 }
                 Attempt::Granted(grant) => grant,
             };
@@ -165,7 +165,7 @@ impl<'a> Pursuit<'a> {
                 && !(grant.is_unrivalled && client.backend().facets().checks_rivals)
             {
                 if let Some(seen) = Box::pin(self.yield_to(rivalry)).await? {
-                    return Ok(self.refused(seen));
+                    return self.refused(seen).await;
                 }
                 answered_at = client.now();
             }
@@ -185,9 +185,17 @@ impl<'a> Pursuit<'a> {
         }
     }
 
-    fn refused(&self, seen: Contention) -> TryAcquire {
+    async fn refused(&self, seen: Contention) -> Result<TryAcquire, AcquireError> {
+        // Such a refusal comes from reads, which a server in its recovery delay answers from outdated records.
+        if self.is_emulated() || seen.rival.is_some() {
+            let facets = self.client.backend().facets();
+            if let Some(delay) = facets.serving.map_or(facets, LeaseBackend::facets).recovery {
+                let request = self.request(self.client.now(), None);
+                delay.confirm_refusal(&request, &seen).await.map_err(|error| error.with_name(self.name))?;
+            }
+        }
         events::held(self.client.profile().name, self.name, &seen);
-        TryAcquire::Held(seen)
+        Ok(TryAcquire::Held(seen))
     }
 
     /// Takes back the grant that was just made, if the other kind is in the way.

@@ -22,13 +22,14 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, WeakShared};
 
 use crate::backend::{Forgetful, Incarnation};
+use crate::contract::incarnation::RecoveryDelay;
 use crate::kit::events;
 use crate::kit::watch::inspect_many;
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, ErrorKind, Facets, HolderView,
-    Inspection, LeaseBackend, LeaseName, Mode, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    Semaphore, Waiter, deadline,
+    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Contention, ErrorKind, Facets,
+    HolderView, Inspection, LeaseBackend, LeaseName, Mode, Profile, ReleaseRequest, Released, RenewAnswer,
+    Renewal, Semaphore, Waiter, deadline,
 };
 use note::Note;
 
@@ -90,6 +91,14 @@ fn ttl_of(request: &AcquireRequest) -> Option<Duration> {
         Mode::Exclusive if is_internal => None,
         _ if request.holder_info.is_detached() => Some(deadline::DEFAULT_TTL),
         _ => Some(request.store_ttl),
+    }
+}
+
+/// The leases that `request` may be granted.
+fn leases_of(request: &AcquireRequest) -> Vec<LeaseName> {
+    match (request.mode, Semaphore::of(&request.name)) {
+        (Mode::Permits(permits), Some(semaphore)) => semaphore.permits(permits.span),
+        _ => vec![request.name.clone()],
     }
 }
 
@@ -228,23 +237,20 @@ impl Recovering {
 
     /// The longest TTL among the holders that `request` competes with.
     async fn inspect_survivors(&self, request: &AcquireRequest) -> Result<Duration, BackendError> {
-        let names = match (request.mode, Semaphore::of(&request.name)) {
-            (Mode::Permits(permits), Some(semaphore)) => semaphore.permits(permits.span),
-            _ => vec![request.name.clone()],
-        };
-        let seen = inspect_many(&*self.store, &names).await?;
+        let seen = inspect_many(&*self.store, &leases_of(request)).await?;
         Ok(longest_ttl(seen.iter().flat_map(|seen| &seen.holders)))
     }
 
-    /// Fails while the name of `request` is in its delay. `holder` has just refused the request.
+    /// Fails while `request` has to wait for the server of `lease`. `holder` has just refused the request.
     async fn check(
         &self,
+        lease: &LeaseName,
         request: &AcquireRequest,
         ttl: Duration,
         holder: Option<&HolderView>,
     ) -> Result<(), BackendError> {
         let name = &request.name;
-        let Some(verdict) = self.verdict(name).await?.filter(|it| it.age.is_some()) else { return Ok(()) };
+        let Some(verdict) = self.verdict(lease).await?.filter(|it| it.age.is_some()) else { return Ok(()) };
         let now = self.context.now();
         let survivor = match verdict.survivor_of(name, now) {
             // Nothing has survived on a first server, and a local client may have been granted any TTL there.
@@ -265,6 +271,18 @@ impl Recovering {
 }
 
 #[async_trait]
+impl RecoveryDelay for Recovering {
+    async fn confirm_refusal(&self, request: &AcquireRequest, seen: &Contention) -> Result<(), BackendError> {
+        let Some(ttl) = ttl_of(request) else { return Ok(()) };
+        // In a sharded store they are on several servers. Only a server in its delay costs a request.
+        for lease in leases_of(request).iter().chain(&seen.rival) {
+            self.check(lease, request, ttl, seen.holder.as_ref()).await?;
+        }
+        Ok(())
+    }
+}
+
+#[async_trait]
 impl LeaseBackend for Recovering {
     fn profile(&self) -> &Profile {
         self.store.profile()
@@ -272,14 +290,15 @@ impl LeaseBackend for Recovering {
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let Some(ttl) = ttl_of(request) else { return self.store.acquire(request).await };
-        let named = |error: BackendError| error.in_op("acquire").with_name(&request.name);
-        self.check(request, ttl, None).await.map_err(named)?;
+        let name = &request.name;
+        let named = |error: BackendError| error.in_op("acquire").with_name(name);
+        self.check(name, request, ttl, None).await.map_err(named)?;
         let with_ttl = AcquireRequest { holder_info: request.holder_info.with_ttl(ttl), ..request.clone() };
         let attempt = self.store.acquire(&with_ttl).await?;
         match &attempt {
-            Attempt::Held(seen) => self.check(request, ttl, seen.holder.as_ref()).await,
+            Attempt::Held(seen) => self.check(name, request, ttl, seen.holder.as_ref()).await,
             Attempt::Granted(_) => {
-                self.check(request, ttl, None).await.map_err(BackendError::with_unknown_effect)
+                self.check(name, request, ttl, None).await.map_err(BackendError::with_unknown_effect)
             }
         }
         .map_err(named)?;
@@ -304,7 +323,7 @@ impl LeaseBackend for Recovering {
 
     /// Without the facet, so that nobody adds the delay a second time.
     fn facets(&self) -> Facets<'_> {
-        Facets { forgetful: None, ..self.store.facets() }
+        Facets { forgetful: None, recovery: Some(self), ..self.store.facets() }
     }
 
     async fn close(&self) {
