@@ -280,17 +280,18 @@ async fn addresses_where_nobody_answers() {
     // Another protocol: an HTTP server's answer is none of Redis.
     let http = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let addr = http.local_addr().expect("bound");
-    let answering = std::thread::spawn(move || {
-        let (mut stream, _) = http.accept().expect("a client");
-        std::io::Read::read(&mut stream, &mut [0; 64]).expect("asked");
-        std::io::Write::write_all(&mut stream, b"HTTP/1.1 400 Bad Request\r\n\r\n").expect("sent");
-        // It ends when the client has left.
-        let _ = std::io::Read::read_to_end(&mut stream, &mut Vec::new());
+    // A client opens two connections at once, in either order.
+    std::thread::spawn(move || {
+        for mut stream in http.incoming().flatten() {
+            let _ = std::io::Read::read(&mut stream, &mut [0; 64]);
+            let _ = std::io::Write::write_all(&mut stream, b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            // It ends when the client has left.
+            let _ = std::io::Read::read_to_end(&mut stream, &mut Vec::new());
+        }
     });
     let error = refused(config(addr)).await;
     assert_eq!(error.kind(), ErrorKind::Other, "{error}");
     assert!(error.message().contains("is this a Redis server?"), "{error}");
-    answering.join().expect("no panic");
 }
 
 #[tokio::test]

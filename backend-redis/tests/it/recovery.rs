@@ -57,7 +57,8 @@ async fn a_restart_from_a_snapshot_delays_a_new_client_for_its_ttl() {
 
     let client = connect(&config, &watchdog).await;
     assert!(is_delayed(&client, "n").await);
-    client.acquire(&name("m"), &Settings::new().ttl(SHORT), Wait::AtMost(SOON)).await.expect("granted");
+    let settings = Settings::new().ttl(SHORT);
+    let _lease = client.acquire(&name("m"), &settings, Wait::AtMost(SOON)).await.expect("granted");
     assert!(killed.elapsed() >= SHORT, "granted after {:?}", killed.elapsed());
 
     let mut fenced = config.clone();

@@ -91,6 +91,11 @@ fn succeeded(ran: Ran) -> String {
     ran.stdout
 }
 
+/// Its client neither waits after a restart, nor writes a note about the server before it is refused.
+fn without_delay(url: &str) -> String {
+    format!("{url}?recovery_delay=0")
+}
+
 fn database_1(url: &str) -> String {
     url.replace("/0", "/1")
 }
@@ -161,7 +166,7 @@ fn the_plain_target_is_refused_from_prepare_until_the_end() {
         for action in ["status", "start"] {
             fleet.migrate(action, &url);
             for plain in &urls {
-                fleet.refuses("unfinished migration", || fleet.run(plain));
+                fleet.refuses("unfinished migration", || fleet.run(&without_delay(plain)));
             }
         }
         fleet.migrate(end, &url);
@@ -235,7 +240,7 @@ fn clients_outlive_the_source_after_the_finish() {
     is_excluded();
     assert_eq!(field(&fleet.migrate("status", &url), "seal_lost").as_deref(), Some("true"));
     fleet.migrate("finish", &url);
-    assert_eq!(fleet.run(&format!("{}?recovery_delay=0", fleet.old)).code, 78, "it is sealed again");
+    assert_eq!(fleet.run(&without_delay(&fleet.old)).code, 78, "it is sealed again");
     source.restart(Keep::Nothing).expect("restarted");
     is_excluded();
     source.freeze();
@@ -395,7 +400,7 @@ fn a_server_without_persistence_serves_only_the_url_with_its_epoch() {
     let url = fleet.prepare(&fleet.old, &fleet.new);
     let finished = fleet.migrate("finish", &url);
     assert_eq!(field(&finished, "needs_min_epoch").as_deref(), Some("true"));
-    fleet.refuses("Set min_epoch=", || fleet.run(&fleet.new));
+    fleet.refuses("Set min_epoch=", || fleet.run(&without_delay(&fleet.new)));
     let plain = field(&finished, "plain_url").expect("it is printed");
     assert!(fleet.runs(&url) < fleet.runs(&plain));
 
