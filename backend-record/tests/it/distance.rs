@@ -322,7 +322,7 @@ async fn readers_that_renew_one_record_together_take_a_few_requests_each() {
 #[tokio::test(start_paused = true)]
 async fn a_clients_readers_never_conflict_and_share_their_renewals() {
     const READERS: usize = 100;
-    for batch in [1, 128] {
+    for (batch, per_reader) in [(1, 6), (128, 5)] {
         let mut far = Far::new(NEAR, batch);
         far.options.has_queue = true;
         let lock = far.client().await.lock("doc").shared().ttl(TTL);
@@ -338,7 +338,7 @@ async fn a_clients_readers_never_conflict_and_share_their_renewals() {
         try_join_all(leases.into_iter().map(Lease::complete)).await.expect("released");
         let counts = [acquiring, renewing, since_last()];
         assert!(
-            counts[0] < READERS * 5 && counts[1] < 60 && counts[2] < READERS * 3,
+            counts[0] < READERS * per_reader && counts[1] < 60 && counts[2] < READERS * 3,
             "{counts:?} in batches of {batch}"
         );
     }

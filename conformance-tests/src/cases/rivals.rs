@@ -4,6 +4,7 @@ use futures_util::future::join;
 use leasehold_core::{Contention, Error, Lease, LeaseBackend, LeaseName, Lock};
 
 use super::SOON;
+use super::convert::excuse_conversion;
 use super::lock::lock;
 use super::mixed_permits::{Waiting, contend, served, waiting};
 use super::semaphore::{has_waiter, semaphore};
@@ -56,6 +57,7 @@ pub(crate) async fn lock_and_permits_exclude_each_other(bench: Bench) -> Result<
 
 /// A shared lock and the permits of its name exclude each other, also after a downgrade.
 pub(crate) async fn readers_and_permits_exclude_each_other(bench: Bench) -> Result<(), Failed> {
+    excuse_conversion(&bench);
     let (a, b) = bench.pair().await?;
     if !is_supported(&bench, &a).await? {
         return Ok(());

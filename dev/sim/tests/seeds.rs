@@ -103,6 +103,13 @@ fn locks_and_permits_of_one_name_take_turns() {
 }
 
 #[test]
+fn waiting_locks_keep_no_limit_in_use() {
+    for seed in [1_622, 2_251] {
+        passes(Scenario::Waiting, seed..seed + 1);
+    }
+}
+
+#[test]
 fn a_reader_that_loses_its_gate_during_a_request_outlasts_the_outage() {
     assert_eq!(simulate_behind(573, Some(Modes::Emulated), |backend| backend).violation, None);
 }

@@ -7,6 +7,8 @@ use crate::{BackendError, FencedValue, HolderInfo, Inspection, LeaseBackend, Lea
 
 /// The metadata of the queue's lease, if its holder needs more than one permit.
 const COUNT_KEY: &str = "leasehold.permits";
+/// The metadata of the queue's lease, if its holder wants the name's lock.
+const LOCK_KEY: &str = "leasehold.lock";
 
 /// Where a semaphore is stored, for a backend that [grants permits](crate::Facets::grants_permits).
 #[derive(Clone, Debug)]
@@ -72,6 +74,15 @@ impl Semaphore {
     /// The reverse of [`Semaphore::first_waiter`].
     pub(crate) fn waiting_for(count: u32, info: &HolderInfo) -> HolderInfo {
         if count > 1 { info.with_note(COUNT_KEY, count.to_string()) } else { info.clone() }
+    }
+
+    /// The holder information of a first waiter that wants the lock, and so needs all `count` permits to be free.
+    pub(crate) fn waiting_for_lock(count: u32, label: &str) -> HolderInfo {
+        Self::waiting_for(count, &HolderInfo::new(label, [(LOCK_KEY, "1")]).unwrap_or_default())
+    }
+
+    pub(crate) fn is_lock_first(queue: &Inspection) -> bool {
+        queue.holder().is_some_and(|first| first.info.meta().any(|(key, _)| key == LOCK_KEY))
     }
 
     /// The number of waiters that an inspection of the queue shows.

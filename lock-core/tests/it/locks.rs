@@ -239,9 +239,9 @@ mod counted {
 
     use super::*;
 
-    /// Counts every call, including those for fenced values.
+    /// Counts every call, including those for fenced values. The flag says whether it checks rivals.
     #[derive(Debug)]
-    struct Counted(MemoryBackend, AtomicUsize);
+    struct Counted(MemoryBackend, AtomicUsize, bool);
 
     impl Counted {
         fn call(&self) -> &MemoryBackend {
@@ -274,6 +274,7 @@ mod counted {
             let mut facets = Facets::default();
             facets.fenced = Some(self);
             facets.grants_permits = self.0.facets().grants_permits;
+            facets.checks_rivals = self.2;
             facets
         }
         async fn close(&self) {}
@@ -307,12 +308,17 @@ mod counted {
     #[tokio::test]
     async fn uncontended_locks_cost_a_fixed_number_of_store_calls() -> Result<(), Error> {
         let watchdog = Watchdog::start()?;
-        let native = MemoryBackend::new(watchdog.context());
-        for (memory, permit, reader) in [(native, 2, 2), (exclusive_only(&watchdog), 5, 21)] {
-            let store = Arc::new(Counted(memory, AtomicUsize::new(0)));
+        let native = || MemoryBackend::new(watchdog.context());
+        for (memory, checks_rivals, [plain, permit, reader]) in [
+            (native(), true, [2, 2, 2]),
+            (native(), false, [3, 3, 3]),
+            (exclusive_only(&watchdog), true, [2, 5, 22]),
+            (exclusive_only(&watchdog), false, [3, 6, 22]),
+        ] {
+            let store = Arc::new(Counted(memory, AtomicUsize::new(0), checks_rivals));
             let client = LeaseClient::with_backend(Arc::<Counted>::clone(&store), &watchdog);
             let costs = [
-                (client.lock("plain"), 2),
+                (client.lock("plain"), plain),
                 (client.lock("few").limit(2), permit),
                 (client.lock("many").limit(1_000), permit),
                 (client.lock("read").shared(), reader),

@@ -145,14 +145,34 @@ async fn a_nested_reader_fails_only_behind_a_writer() -> Result<(), Error> {
 async fn a_wait_that_can_end_is_not_taken_for_a_nested_one() -> Result<(), Error> {
     let [lock, elsewhere] = [(); 2].map(|()| TestStore::on_tokio_clock().client().lock("n"));
     let permit = lock.clone().limit(2);
-    // Another store, whose first grant has the same token; a semaphore beside a lock; a permit that another caller frees.
-    for (outer, inner) in
-        [(&lock, &elsewhere), (&lock, &permit.clone().permits(2)), (&permit, &lock), (&permit, &permit)]
-    {
+    // Another store, whose first grant has the same token; a permit that another caller frees.
+    for (outer, inner) in [(&lock, &elsewhere), (&permit, &permit)] {
         let nested = outer.run(async |lease| lease.run(inner.run(async |_| ())).await);
         tokio::try_join!(biased; inner.run(async |_| sleep(S).await), nested)?.1??;
     }
     tokio::try_join!(lock.run(async |_| sleep(S).await), lock.run(async |_| sleep(S).await))?;
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_and_a_permit_of_one_name_cannot_be_nested() -> Result<(), Error> {
+    for store in both_ways(TestStore::on_tokio_clock) {
+        let lock = store.client().lock("n");
+        let (permit, reader) = (lock.clone().limit(2), lock.clone().shared());
+        for (outer, inner) in [(&lock, &permit), (&reader, &permit), (&permit, &lock), (&permit, &reader)] {
+            assert!(outer.run(async |_| is_nested(inner.acquire()).await).await?, "{inner:?} in {outer:?}");
+        }
+        // The lock waits for the enclosing permit, and a second one would come after it.
+        let rival = store.rival()?.lock("n");
+        let working = permit.run(async |_| {
+            let waiting = tokio::spawn(async move { rival.run(async |_| ()).await });
+            sleep(S).await;
+            (is_nested(permit.acquire()).await, waiting)
+        });
+        let (has_failed, waiting) = working.await?;
+        assert!(has_failed);
+        waiting.await.expect("no panic")?;
+    }
     Ok(())
 }
 

@@ -373,6 +373,7 @@ impl LeaseBackend for Stepped {
     fn facets(&self) -> Facets<'_> {
         let mut facets = Facets::default();
         facets.fenced = Some(self);
+        facets.checks_rivals = true;
         if self.has_admin {
             facets.admin = Some(self);
             facets.movable = self.inner.backend().facets().movable;

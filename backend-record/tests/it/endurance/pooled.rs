@@ -152,6 +152,7 @@ impl LeaseBackend for Pooled {
         facets.admin = Some(self);
         facets.fenced = Some(self);
         facets.grants_permits = true;
+        facets.checks_rivals = true;
         facets.concurrent_calls = Some(CONNECTIONS);
         facets
     }

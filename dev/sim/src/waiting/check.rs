@@ -270,11 +270,9 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
             continue;
         }
         check.quiet_end(request)?;
-        if bounds.is_fifo && !request.is_try() {
-            check.order_of_kinds(request)?;
-        }
         match request.kind {
             _ if request.is_try() => check.refusal(request)?,
+            _ if bounds.is_fifo && check.meets_other_kind(request) => check.order_of_kinds(request)?,
             Kind::Writer if !bounds.is_fifo => check.writer_order(request)?,
             Kind::Writer => check.writer_order(request).and_then(|()| check.no_starvation(request))?,
             Kind::Reader if bounds.is_fifo && bounds.modes == Modes::Native => {
@@ -352,7 +350,8 @@ impl Liveness<'_> {
         let mut times: Vec<u64> = changes.chain([from, to]).filter(|at| (from..=to).contains(at)).collect();
         times.sort_unstable();
         let bound = if request.began < *quiet_from { self.bounds.recovery } else { self.bounds.handover };
-        let bound = bound + if request.kind == Kind::Permit { self.bounds.unannounced } else { 0 };
+        let bound =
+            bound + if request.kind == Kind::Permit || is_pool_locked { self.bounds.unannounced } else { 0 };
         for pair in times.windows(2).filter(|pair| pair[1] - pair[0] > bound) {
             let holders = || holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0]));
             // A lock needs the whole name, so a waiter for it makes everybody behind it wait for any holder.
@@ -361,6 +360,14 @@ impl Liveness<'_> {
                 |it: &&Request| it.began <= pair[0] + self.bounds.handover && pair[0] < it.waited_until();
             let needs_all = is_whole(request) || self.rivals(request).filter(is_ahead).any(is_whole);
             if is_pool_locked && holders().any(|hold| needs_all || is_whole(self.history.request_of(hold))) {
+                continue;
+            }
+            // A lock also waits behind a caller for permits that has not seen the end of a lower limit yet.
+            let is_stopped = |it: &Request| {
+                let believed = self.believed_limits(it, pair[0], pair[1]);
+                it.kind == Kind::Permit && believed.len() > 1 && believed.iter().any(|set| *set < it.permits)
+            };
+            if is_whole(request) && self.rivals(request).filter(is_ahead).any(is_stopped) {
                 continue;
             }
             // The limit may have changed while the request waited.
@@ -546,30 +553,36 @@ impl Liveness<'_> {
         later.served.saturating_add(self.bounds.round_trip * 4) < waiter.waited_until()
     }
 
-    /// Once all earlier callers have left, no caller of the other kind passes a waiter.
+    /// Whether a caller of the other kind was there while `request` waited. Both kinds then wait in the semaphore's queue.
+    fn meets_other_kind(&self, request: &Request) -> bool {
+        self.rivals(request).any(|other| other.is_other_kind(request) && self.overlaps(other, request))
+    }
+
+    /// A waiter enters the semaphore's queue anew when the earlier callers of its own kind have left, and a lock also when the
+    /// limit changes. Nobody who arrives after that and conflicts with it is served first.
     fn order_of_kinds(&self, waiter: &Request) -> Checked {
-        let placed = self.contends_from(waiter) + self.bounds.handover;
-        // `lock_all` waits for one name after the other, and a limit can stop permits for longer than a lock.
-        let is_limited = || {
-            limits(self.history, waiter, waiter.began, waiter.waited_until())
-                .iter()
-                .any(|it| *it < waiter.permits)
-        };
-        if waiter.kind == Kind::All || (waiter.kind == Kind::Permit && is_limited()) {
+        let (Bounds { handover, cleanup, .. }, until) = (self.bounds, waiter.waited_until());
+        let placed = self.contends_from(waiter) + handover;
+        let is_stopped =
+            limits(self.history, waiter, waiter.began, until).iter().any(|it| *it < waiter.permits);
+        // `lock_all` waits for one name after the other.
+        if waiter.kind == Kind::All || (waiter.kind == Kind::Permit && is_stopped) {
             return Ok(());
         }
         let earlier =
             self.rivals(waiter).filter(|other| other.began < placed && !other.is_other_kind(waiter));
-        let turn = earlier.map(|other| other.ended).fold(placed, u64::max);
-        for later in
-            self.rivals(waiter).filter(|other| other.is_other_kind(waiter) && other.began > waiter.began)
-        {
-            if later.began < waiter.waited_until() {
-                Counts::add("checked: order of a lock and a permit");
-            }
-            let is_behind = later.began > turn + self.bounds.handover;
+        let changes = self.history.requests.iter().filter(|it| it.kind.changes_limit() && it.began < until);
+        let moves = earlier.map(|it| it.ended).chain(changes.map(|it| it.ended + LIMIT_REFRESH));
+        let queued = moves.fold(placed, u64::max) + handover;
+        let conflicts = |it: &Request| it.kind != waiter.kind || it.kind == Kind::Writer;
+        for later in self.rivals(waiter).filter(|it| (queued..until).contains(&it.began) && conflicts(it)) {
+            Counts::add("checked: order of a lock and a permit");
+            // A lock states its need only once it is first. Until then it counts as a waiter for one permit.
+            let leaves =
+                |it: &Request| it.began < queued && it.waited_until().abs_diff(later.served) < *cleanup;
+            let is_spare = later.kind == Kind::Permit && self.rivals(waiter).any(leaves);
             ensure!(
-                !is_behind || !self.passes(later, waiter),
+                is_spare || !self.passes(later, waiter),
                 later.served,
                 "starvation: {later} passed {waiter}"
             );

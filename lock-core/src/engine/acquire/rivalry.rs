@@ -19,8 +19,8 @@ use crate::backend::Rival;
 use crate::engine::modes::REFRESH;
 use crate::kit::limit::Limit;
 use crate::{
-    AcquireError, BackendError, Contention, Effect, ErrorKind, HolderInfo, Inspection, Lease, LeaseClient,
-    LeaseName, Semaphore, Settings, Wait, Waiter,
+    AcquireError, BackendError, Contention, Effect, ErrorKind, Inspection, Lease, LeaseClient, LeaseName,
+    Semaphore, Settings, Wait, Waiter,
 };
 
 /// Between two waits that only keep an entry in the queue. Its turn may have come, and then they return at once.
@@ -164,8 +164,8 @@ async fn take_gate(
     settings: &Settings,
 ) -> Result<Option<Lease>, AcquireError> {
     // Only the label: the metadata may mark a detached lease.
-    let label = HolderInfo::new(settings.holder.label(), [("", ""); 0]).unwrap_or_default();
-    let settings = readers::internal(client, settings).holder(Semaphore::waiting_for(count, &label));
+    let holder = Semaphore::waiting_for_lock(count, settings.holder.label());
+    let settings = readers::internal(client, settings).holder(holder);
     let (queue, mut waiting) = (semaphore.queue(), Waiting::new(client, &settings, Some(Wait::Forever)));
     let changed = async {
         loop {

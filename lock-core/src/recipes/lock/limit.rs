@@ -256,7 +256,7 @@ impl LimitRecord {
         // The first check spares the holders a removal that cannot succeed.
         let began = self.client.now();
         if let Some(found) = self.read().await?
-            && (found.is_set || !self.is_unused(found, true).await?)
+            && (found.is_set || !self.is_idle(found).await?)
         {
             return Ok(Collected::InUse);
         }
@@ -275,7 +275,7 @@ impl LimitRecord {
         let mut is_unused = true;
         if let Some(old) = old {
             self.write(guard, Limit { is_changing: true, ..old }).await?;
-            is_unused = self.is_unused(old, true).await?;
+            is_unused = self.is_idle(old).await?;
         }
         // After an unknown outcome the removal may still arrive, so the limit stays marked. The next guard settles it.
         let removed =
@@ -297,12 +297,19 @@ impl LimitRecord {
         Ok(if is_unused { Collected::StoreCannot } else { Collected::InUse })
     }
 
-    /// Whether all permits are free and, for a caller that `is_arriving`, nobody waits.
+    /// Whether all permits are free and nobody waits. Without the record, locks would not yield to the waiters for permits.
+    async fn is_idle(&self, limit: Limit) -> Result<bool, BackendError> {
+        let queue = self.client.inspect(&self.semaphore.queue()).await?;
+        Ok(!queue.is_taken() && queue.waiting.unwrap_or(0) == 0 && self.is_unused(limit, false).await?)
+    }
+
+    /// Whether all permits are free and, for a caller that `is_arriving`, nobody waits. A lock has no limit, so a queue behind
+    /// one does not count.
     async fn is_unused(&self, limit: Limit, is_arriving: bool) -> Result<bool, BackendError> {
         // The queue comes first: a waiter takes its permit before it leaves the queue.
         if is_arriving {
             let queue = self.client.inspect(&self.semaphore.queue()).await?;
-            if queue.is_taken() || queue.waiting > Some(0) {
+            if (queue.is_taken() || queue.waiting > Some(0)) && !Semaphore::is_lock_first(&queue) {
                 return Ok(false);
             }
         }
