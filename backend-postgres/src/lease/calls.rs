@@ -88,9 +88,7 @@ impl Store {
         loop {
             match self.attempt_once(call, request, latest).await? {
                 Tried::Granted(mut grant) => {
-                    if let (Some(Rival::Lock(lock)), Hold::Exclusive, Mode::Rows) =
-                        (&request.rival, request.mode, self.config.mode)
-                    {
+                    if let (Some(Rival::Lock(lock)), Hold::Exclusive) = (&request.rival, request.mode) {
                         let query = || self.statements.mark_lock.query().bind(lock.as_str().to_owned());
                         let marked =
                             Box::pin(self.run(call.continued(), Does::Write, Purpose::Calls, query)).await;
@@ -192,7 +190,7 @@ impl Store {
         row: &PgRow,
     ) -> Result<Tried, BackendError> {
         let mut grant = Grant::of(request, granted_token(op, token)?);
-        if self.config.mode == Mode::Rows && matches!(request.rival, Some(Rival::Permits(_))) {
+        if matches!(request.rival, Some(Rival::Permits(_))) {
             grant.is_unrivalled = get(op, row, "has_no_permits")?;
         }
         Ok(Tried::Granted(grant))

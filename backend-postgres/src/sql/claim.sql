@@ -4,7 +4,7 @@
 --
 -- It follows `wanted`, which has one row if the advisory lock was given: `high`, the largest token that was seen.
 {in_order}, claimed AS (
-    INSERT INTO leasehold.leases AS r (name, token, token_at, expires_at, acquired_at)
+    INSERT INTO leasehold.leases AS l (name, token, token_at, expires_at, acquired_at)
     SELECT $1,
            CASE WHEN h.high & 4503599627370495 <> 4503599627370495 THEN GREATEST(h.high + 1, (h.high & ~4503599627370495)
                | CASE WHEN date_part('epoch', statement_timestamp()) BETWEEN 0 AND 4503599627
@@ -13,8 +13,8 @@
       FROM wanted AS h
         ON CONFLICT (name) DO UPDATE
        SET owner = NULL, info = '', token_at = clock_timestamp(), expires_at = excluded.expires_at,
-           token = CASE WHEN r.token < excluded.token THEN excluded.token
-                        WHEN r.token & 4503599627370495 <> 4503599627370495 THEN r.token + 1 END
-     WHERE r.format = 1 AND r.expires_at <= clock_timestamp()
- RETURNING r.token
+           token = CASE WHEN l.token < excluded.token THEN excluded.token
+                        WHEN l.token & 4503599627370495 <> 4503599627370495 THEN l.token + 1 END
+     WHERE l.format = 1 AND l.expires_at <= clock_timestamp()
+ RETURNING l.token, {has_no_permits} AS has_no_permits
 )

@@ -50,7 +50,7 @@ WITH seen AS MATERIALIZED (
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
  RETURNING l.token
 )
-SELECT g.token AS granted,
+SELECT g.token AS granted, (SELECT c.has_no_permits FROM claimed AS c) AS has_no_permits,
        coalesce(s.locked, false) AS locked,
        CASE WHEN g.token IS NOT NULL THEN set_config('idle_session_timeout', $7, false)
             -- It is given back with the next statement, if that comes. A lease that the owner has on this session stays.

@@ -3,22 +3,22 @@
 --
 -- Where no row is returned, this session may have the lock all the same: a row changed after it was read.
 WITH {in_order}, claimed AS (
-    UPDATE leasehold.leases AS r
-       SET token = GREATEST(r.token + 1, (r.token & ~4503599627370495) | (date_part('epoch', now()) * 1000000)::bigint),
+    UPDATE leasehold.leases AS l
+       SET token = GREATEST(l.token + 1, (l.token & ~4503599627370495) | (date_part('epoch', now()) * 1000000)::bigint),
            token_at = now()
-     WHERE r.name = $1 AND r.expires_at = {claim_mark} AND r.token = (
-           SELECT l.token
-             FROM leasehold.locks AS l
-            WHERE l.name = $1
+     WHERE l.name = $1 AND l.expires_at = {claim_mark} AND l.token = (
+           SELECT o.token
+             FROM leasehold.locks AS o
+            WHERE o.name = $1
               -- Only CASE fixes the order: no other name's lock is tried.
-              AND CASE WHEN l.name = $1 AND l.format = 1 AND l.expires_at = 'epoch' AND l.xmax = '0' AND l.queue IS NULL
-                        AND l.token & 4503599627370495 <> 4503599627370495 AND l.token >= $4
-                        AND l.token >= (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0)
+              AND CASE WHEN o.name = $1 AND o.format = 1 AND o.expires_at = 'epoch' AND o.xmax = '0' AND o.queue IS NULL
+                        AND o.token & 4503599627370495 <> 4503599627370495 AND o.token >= $4
+                        AND o.token >= (SELECT m.value FROM leasehold.meta AS m WHERE m.key = 'floor' AND m.value >= 0)
                         AND date_part('epoch', clock_timestamp()) * 1000000 <= LEAST($6, 4503599627370495)
                         -- Before the lock, so that a client that hangs here is cut off too.
                        THEN CASE WHEN set_config('idle_session_timeout', $7, false) IS NOT NULL
-                                 THEN pg_try_advisory_lock(l.tableoid::int, l.id) END END)
- RETURNING r.token
+                                 THEN pg_try_advisory_lock(o.tableoid::int, o.id) END END)
+ RETURNING l.token, {has_no_permits} AS has_no_permits
 )
 UPDATE leasehold.locks AS l
    SET owner = $2, pid = pg_backend_pid(), info = $5, waited = false, token = c.token,
@@ -26,4 +26,5 @@ UPDATE leasehold.locks AS l
   FROM claimed AS c
  WHERE l.name = $1 AND l.expires_at = 'epoch' AND l.queue IS NULL AND l.token < c.token
    AND date_part('epoch', clock_timestamp()) * 1000000 <= $6
-RETURNING l.token AS granted, true AS locked, (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us
+RETURNING l.token AS granted, c.has_no_permits, true AS locked,
+          (date_part('epoch', clock_timestamp()) * 1000000)::bigint AS server_us

@@ -16,7 +16,7 @@ use crate::stores::migrate::presence::presence_prefix;
 use crate::stores::migrate::sharing::is_migrating_reader;
 use crate::{
     AcquireRequest, Attempt, BackendError, Declared, Inspection, LeaseAdmin, LeaseName, OwnerId, Page,
-    ReleaseRequest,
+    ReleaseRequest, deadline,
 };
 
 /// A client that locks both stores has a name in the source alone for a moment, before it has the target's and after it
@@ -129,7 +129,8 @@ impl Migration {
         let profile = store.profile();
         let kept = here.free_in.filter(|left| here.holders.is_empty() && *left <= profile.ttl_max);
         let Some(left) = kept.filter(|_| profile.keep_for == Declared::Yes) else { return Ok(false) };
-        let ttl = left.max(profile.ttl_min);
+        // The release sets the time. A long TTL would be a long recovery delay on a new target.
+        let ttl = left.min(deadline::DEFAULT_TTL).max(profile.ttl_min);
         let request = AcquireRequest::new(here.name.clone(), OwnerId::random(), ttl, now);
         let Attempt::Granted(_) = store.acquire(&request).await? else { return Ok(false) };
         let mut release = ReleaseRequest::new(request.claim(), now);

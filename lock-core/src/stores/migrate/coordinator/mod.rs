@@ -280,6 +280,7 @@ impl Migration {
             Move::Open => (Stage::Opening, epoch + decide::OPENED_ABOVE),
             Move::Opened => {
                 source.raise_floor(None, floor(epoch)?).await?;
+                source.persist_epoch().await?;
                 (Stage::Both, epoch)
             }
             Move::Final => {
