@@ -10,7 +10,7 @@
 //! The name has no TTL. Set `idle_in_transaction_session_timeout`, as below, so that a frozen client does not keep it. That
 //! timeout also frees the name of a client that works elsewhere for so long, and nothing tells that client.
 //!
-//! A failover can lose an advisory lease whose holder still works. For 30 s after one, attempts therefore fail with
+//! A failover can lose a lease whose holder still works. For 30 s after one, attempts therefore fail with
 //! [`XactError::Recovering`], unless the standby was synchronous or no client has ever taken a lease in the schema.
 //!
 //! ```no_run

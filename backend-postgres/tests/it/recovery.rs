@@ -97,11 +97,15 @@ async fn ask(client: &LeaseClient, text: &str, ttl: Duration) -> Answer {
     answer.await.0
 }
 
-async fn hold(client: &LeaseClient, text: &str, ttl: Duration) -> Lease {
-    match ask(client, text, ttl).await {
+async fn hold(client: &LeaseClient, text: &str) -> Lease {
+    match ask(client, text, TTL).await {
         Answer::Granted(lease) => lease,
         other => panic!("{text}: {other:?}"),
     }
+}
+
+async fn assert_free(client: &LeaseClient, text: &str) {
+    hold(client, text).await.release().await.expect("released");
 }
 
 async fn assert_delayed(client: &LeaseClient, text: &str) {
@@ -118,7 +122,7 @@ async fn a_grant_that_the_promoted_standby_missed_expires_before_the_next() {
     for mode in [Mode::Rows, Mode::Advisory] {
         let site = Site::with_standby();
         let waiter = site.client(|config| config.mode = mode).await;
-        hold(&waiter, "earlier", SHORT).await.release().await.expect("released");
+        assert_free(&waiter, "earlier").await;
         site.lag().await;
         let holder = site.backend(|config| config.mode = mode).await;
         let asked = Instant::now();
@@ -135,15 +139,15 @@ async fn a_grant_that_the_promoted_standby_missed_expires_before_the_next() {
 async fn without_the_delay_the_missed_name_is_granted_at_once_and_doctor_warns() {
     let site = Site::with_standby();
     let holder = site.client(|_| {}).await;
-    hold(&holder, "earlier", TTL).await.release().await.expect("released");
+    assert_free(&holder, "earlier").await;
     site.lag().await;
-    let _missed = hold(&holder, "n", TTL).await;
+    let _missed = hold(&holder, "n").await;
     site.fail_over();
     assert_delayed(&site.client(|_| {}).await, "n").await;
     let hasty = site.backend(|config| config.recovery_delay = false).await;
     assert!(hasty.facets().forgetful.is_none());
     assert_eq!(findings(&hasty).await, ["LH308"]);
-    hold(&LeaseClient::new(hasty, &site.watchdog), "n", TTL).await;
+    assert_free(&LeaseClient::new(hasty, &site.watchdog), "n").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -152,12 +156,12 @@ async fn a_synchronous_standby_takes_over_without_a_delay() {
     site.primary.wait_for_standby_at_commit();
     assert_eq!(findings(&site.backend(|_| {}).await).await, [""; 0]);
     let holder = site.client(|_| {}).await;
-    let _held = hold(&holder, "n", TTL).await;
+    let _held = hold(&holder, "n").await;
     site.fail_over();
     let newcomer = site.client(|_| {}).await;
     assert!(matches!(ask(&newcomer, "n", TTL).await, Answer::Held));
-    hold(&newcomer, "a", TTL).await;
-    hold(&holder, "b", TTL).await;
+    assert_free(&newcomer, "a").await;
+    assert_free(&holder, "b").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +169,7 @@ async fn a_second_standby_that_commits_do_not_wait_for_brings_the_delay_back() {
     let site = Site::with_standby();
     site.primary.wait_for_standby_at_commit();
     let (client, ttl) = (site.client(|_| {}).await, Duration::from_secs(3));
-    hold(&client, "n", TTL).await.release().await.expect("released");
+    assert_free(&client, "n").await;
     assert!(site.primary.sql(NOTE).contains(r#""survives_failover":true"#));
     let _second = PostgresOptions::new().standby_of(&site.primary).start().expect("a standby");
     // The client's connections stay open.
@@ -185,13 +189,13 @@ async fn a_crash_loses_no_grant_and_causes_no_delay() {
     for mode in [Mode::Rows, Mode::Advisory] {
         let site = Site::alone(PostgresOptions::new().set("synchronous_commit", "off"));
         let client = site.client(|config| config.mode = mode).await;
-        hold(&client, "earlier", TTL).await.release().await.expect("released");
+        assert_free(&client, "earlier").await;
         let holder = site.backend(|config| config.mode = mode).await;
         grant(&holder, "n", TTL * 4).await;
         site.primary.restart().expect("it starts again");
         assert!(matches!(ask(&client, "n", TTL).await, Answer::Held), "{mode:?}");
-        hold(&client, "a", TTL).await;
-        hold(&site.client(|config| config.mode = mode).await, "b", TTL).await;
+        assert_free(&client, "a").await;
+        assert_free(&site.client(|config| config.mode = mode).await, "b").await;
     }
 }
 
@@ -200,17 +204,17 @@ async fn a_crash_loses_no_grant_and_causes_no_delay() {
 async fn a_crash_after_an_earlier_failover_causes_no_delay() {
     let site = Site::with_standby();
     site.primary.wait_for_standby_at_commit();
-    hold(&site.client(|_| {}).await, "a", TTL).await;
+    assert_free(&site.client(|_| {}).await, "a").await;
     site.fail_over();
-    hold(&site.client(|_| {}).await, "b", TTL).await;
+    assert_free(&site.client(|_| {}).await, "b").await;
     site.standby().restart().expect("it starts again");
-    hold(&site.client(|_| {}).await, "c", TTL).await;
+    assert_free(&site.client(|_| {}).await, "c").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restart_without_fsync_delays() {
     let site = Site::alone(PostgresOptions::new().set("fsync", "off"));
-    hold(&site.client(|_| {}).await, "a", TTL).await;
+    assert_free(&site.client(|_| {}).await, "a").await;
     site.primary.restart().expect("it starts again");
     assert_delayed(&site.client(|_| {}).await, "b").await;
 }
@@ -223,8 +227,8 @@ async fn a_role_that_is_denied_the_functions_connects_and_notices_a_failover() {
                                     pg_last_wal_replay_lsn FROM PUBLIC",
     );
     assert!(findings(&site.backend(|_| {}).await).await.contains(&"LH310"));
-    hold(&site.client(|_| {}).await, "a", TTL).await;
-    hold(&site.client(|_| {}).await, "b", TTL).await;
+    assert_free(&site.client(|_| {}).await, "a").await;
+    assert_free(&site.client(|_| {}).await, "b").await;
     site.lag().await;
     site.fail_over();
     assert_delayed(&site.client(|_| {}).await, "n").await;
@@ -243,7 +247,7 @@ async fn a_connection_to_a_pooler_notices_the_failover_that_it_outlives() {
     };
     let backend = site.backend(pooled).await;
     let client = LeaseClient::new(backend.clone(), &site.watchdog);
-    hold(&client, "earlier", TTL).await.release().await.expect("released");
+    assert_free(&client, "earlier").await;
     site.lag().await;
     site.fail_over();
     // Another client finds out when the pooler is ready, and leaves no note.
@@ -259,12 +263,12 @@ async fn a_connection_to_a_pooler_notices_the_failover_that_it_outlives() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_client_sends_no_statement_for_the_note() {
     let site = Site::alone(PostgresOptions::new());
-    hold(&site.client(|_| {}).await, "first", TTL).await;
+    assert_free(&site.client(|_| {}).await, "first").await;
     let mut sent = Vec::new();
     for (text, recovery_delay) in [("a", true), ("b", false)] {
         let backend = site.backend(|config| config.recovery_delay = recovery_delay).await;
         let client = LeaseClient::new(backend.clone(), &site.watchdog);
-        let _held = hold(&client, text, TTL).await;
+        let _held = hold(&client, text).await;
         sent.push(backend.counters().statements);
     }
     assert_eq!(sent[0], sent[1]);
@@ -282,10 +286,10 @@ async fn a_transaction_waits_for_a_forgotten_advisory_lease() {
         attempt
     };
     let holder = site.client(|config| config.mode = Mode::Advisory).await;
-    hold(&holder, "earlier", TTL).await;
+    assert_free(&holder, "earlier").await;
     assert!(matches!(try_on(&site.primary, &xact).await, Ok(XactAttempt::Granted(_))));
     site.lag().await;
-    let _missed = hold(&holder, "n", TTL).await;
+    let _missed = hold(&holder, "n").await;
     site.fail_over();
     let left = async || match try_on(site.standby(), &xact).await {
         Err(XactError::Recovering(left)) => left,
