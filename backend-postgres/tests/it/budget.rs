@@ -48,8 +48,9 @@ async fn a_waiter_keeps_one_connection_and_a_holder_two() {
         }
         release(&holder, &held).await;
         waiting.await.expect("woken");
-        grant(&backend, "n", TTL).await;
+        let taken = grant(&backend, "n", TTL).await;
         until_connections(&server, "waiter", holding).await;
+        release(&backend, &taken).await;
         backend.close().await;
     }
 }

@@ -46,7 +46,7 @@ fn a_program_that_exits_after_closing_leaves_nothing_in_the_log() {
             runtime().block_on(async {
                 let watchdog = Watchdog::start().expect("threads");
                 let backend = PostgresBackend::connect(config, watchdog.context()).await.expect("connected");
-                let text = format!("n{}", ca.is_some());
+                let text = format!("{mode:?}-{}", ca.is_some());
                 grant(&backend, &text, TTL).await;
                 backend.waiter(&request(&text, TTL)).await.expect("listening").leave().await;
                 backend.close().await;

@@ -188,7 +188,12 @@ async fn a_permit_of_an_idle_semaphore_reads_as_many_buffers_under_any_limit() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_first_permit_of_a_name_takes_two_more_statements() {
-    let Fixture { backend, watchdog, .. } = &Fixture::patient(Mode::Rows).await;
+    let Fixture { backend, watchdog, .. } = &Fixture::with(PostgresOptions::new(), |config| {
+        be_patient(config, Mode::Rows);
+        // The first client of a new store would write its note.
+        config.recovery_delay = false;
+    })
+    .await;
     let client = LeaseClient::new(backend.clone(), watchdog).without_clean_up();
     // A client sends its first statements as text, and the later ones prepared.
     for name in ["a", "b", "c", "d", "e", "f"] {
