@@ -37,8 +37,6 @@ pub(crate) enum Limit {
     /// The store prolongs a grant that its holder cannot renew, by up to a TTL after its return. This delays only the
     /// successor of a holder that was stopped: a job that finished releases its name.
     ProlongsGrants,
-    /// The incident ends with a promotion, after which nothing is granted for one TTL.
-    DelaysGrants,
 }
 
 /// What becomes of a holder.
@@ -85,19 +83,11 @@ impl Expected {
         }
     }
 
-    /// When the store grants names again.
-    pub(crate) fn grants_from(&self, returned: Duration) -> Duration {
-        match self.limits.contains(&Limit::DelaysGrants) {
-            true => returned + self.ttl + leasehold::deadline::drift(self.ttl),
-            false => returned,
-        }
-    }
-
     /// When the store frees the name of a holder that was stopped.
     pub(crate) fn free_after_a_stop(&self, failed: Duration, returned: Duration) -> Duration {
         match self.limits.contains(&Limit::ProlongsGrants) {
             true => returned + self.ttl,
-            false => self.grants_from(returned).max(failed + self.ttl),
+            false => returned.max(failed + self.ttl),
         }
     }
 

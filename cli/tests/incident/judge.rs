@@ -241,7 +241,7 @@ impl<'a> Judge<'a> {
         let ends =
             holders.filter_map(|run| self.first_end(run)).filter(|end| end.number < self.returned.number);
         let free = ends.map(|end| match end.what {
-            "done" => self.expected.grants_from(self.returned.at),
+            "done" => self.returned.at,
             _ => self.expected.free_after_a_stop(self.failed.at, self.returned.at),
         });
         let Some(free) = free.min() else { return };

@@ -107,11 +107,9 @@ pub(crate) fn meet(incident: &dyn Incident, length: &Length, limits: &[Limit]) -
     // Only a holder that outlives its TTL shows that it renews again. Two minutes would take too long.
     let observed = (failed + DEFAULT_TTL).max(returned + IN_USE_WITHIN);
     let columns = scene.0.iter().map(|fleet| &fleet.expected);
-    let granting =
-        columns.clone().map(|expected| expected.grants_from(returned)).fold(observed, Duration::max);
     let stopping = columns.filter(|expected| expected.fate(returned - fails) != Fate::Stays);
     let free =
-        stopping.map(|expected| expected.free_after_a_stop(failed, returned)).fold(granting, Duration::max);
+        stopping.map(|expected| expected.free_after_a_stop(failed, returned)).fold(observed, Duration::max);
     let follow = |fleets: &mut [Fleet<'_>]| {
         fleets.iter_mut().for_each(Fleet::start_followers);
         fleets.iter().all(Fleet::has_exited)

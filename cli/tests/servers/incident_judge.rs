@@ -146,12 +146,6 @@ fn an_idle_name_is_excused_only_after_a_stop_on_a_store_that_prolongs_grants() {
 }
 
 #[test]
-fn a_recovery_delay_excuses_an_idle_name_for_one_ttl() {
-    let delayed = |begin| broken(&LONG, &[Limit::DelaysGrants], &[("52 next begin", begin)]);
-    assert_eq!((delayed("85 next begin"), delayed("86 next begin")), (vec![], vec![IdleName]));
-}
-
-#[test]
 fn a_workload_that_missed_the_risk_is_rejected() {
     assert_eq!(short(&[("2 next waits\n", "")]), [NoRisk]);
     assert_eq!(

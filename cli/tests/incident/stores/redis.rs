@@ -7,8 +7,7 @@ use leasehold_testkit::Port;
 use leasehold_testkit::proxy::Proxy;
 use leasehold_testkit::redis::{RedisOptions, RedisServer};
 
-use crate::incident::expected::Limit;
-use crate::incident::server::{Kind, Server, Stated};
+use crate::incident::server::{Kind, Server};
 
 pub(crate) struct Redis {
     server: RedisServer,
@@ -17,12 +16,6 @@ pub(crate) struct Redis {
 }
 
 impl Server for Redis {
-    const LIMITS: &[Stated] = &[Stated {
-        limit: Limit::DelaysGrants,
-        kinds: &[Kind::ReadOnly],
-        why: "a server that was a replica may lack the grants of its primary",
-    }];
-
     fn start(_: Kind) -> Self {
         let options = RedisOptions::new().password("admin").user("app", "secret", "~* &* +@all");
         Redis { server: options.start().expect("a server"), absent_primary: Port::pick().expect("a port") }
