@@ -67,9 +67,13 @@ impl<'a> Scene<'a> {
         let holders = self.start_all("holder", |kind| kind.holder, HOLDER);
         let tokens = Vec::from_iter(kinds.iter().map(|kind| bench.written(&format!("{}.token", kind.name))));
         let mut rivals = self.start_all("waiter", |kind| kind.rival, RIVAL);
-        for (said, _) in &rivals {
-            let waits = || bench.scratch.read(said).contains(r#""event":"waiting""#).then_some(());
-            eventually(SOON, "the rival waits", waits);
+        for (said, rival) in &mut rivals {
+            eventually(SOON, &format!("{said} waits for the holder"), || {
+                let text = bench.scratch.read(&said);
+                let is_running = rival.try_wait().expect("a child").is_none();
+                assert!(is_running && !text.contains(r#""event":"recovery_delay""#), "{said}: {text}");
+                text.contains(r#""event":"waiting""#).then_some(())
+            });
         }
         assert_eq!(self.still_held(&tokens), kinds.len(), "the store shows each holder");
 
@@ -82,7 +86,7 @@ impl<'a> Scene<'a> {
         rivals.extend(self.start_all("newcomer", |kind| kind.rival, RIVAL));
         for (said, rival) in &mut rivals {
             let left = (returned + self.ttl + SERVED_WITHIN).saturating_sub(boot_now());
-            let status = rival.wait(left, "the delay lasts for one TTL");
+            let status = rival.wait(left, &format!("the delay lasts for one TTL, also for {said}"));
             assert!(status.success(), "{said}: {status}\n{}", bench.scratch.read(&said));
         }
 
@@ -108,7 +112,7 @@ impl<'a> Scene<'a> {
             let said = format!("{}.{role}", kind.name);
             let mut program = self.bench.program();
             program
-                .args(["--store", self.url])
+                .args(["--store", self.url, "--op-timeout=20s"])
                 .args(args(kind))
                 .arg(format!("--ttl={}s", self.ttl.as_secs()));
             program.args(["--json", kind.name, "--", "sh", "-c", job]);
@@ -120,7 +124,7 @@ impl<'a> Scene<'a> {
 
     /// How many of the holders with these tokens the store shows.
     fn still_held(&self, tokens: &[String]) -> usize {
-        let listed = self.bench.ran(&["--store", self.url, "list", "-o", "json"]);
+        let listed = self.bench.ran(&["--store", self.url, "--op-timeout=20s", "list", "-o", "json"]);
         assert_eq!(listed.code, 0, "{listed:?}");
         tokens.iter().filter(|token| listed.stdout.contains(*token)).count()
     }

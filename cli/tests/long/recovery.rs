@@ -17,6 +17,8 @@ use crate::forgetting::{KINDS, Kind, Scene, WITHOUT_READERS, overlaps_after_a_re
 const TTL: Duration = Duration::from_secs(30);
 /// Sentinels do not promote a replica that was cut off for ten times as long.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
+/// A busy machine must not start a failover before the test does.
+const NEVER_DOWN: Duration = Duration::from_secs(120);
 const NONE: [&str; 0] = [];
 
 fn stock_redis() -> RedisOptions {
@@ -57,7 +59,7 @@ fn no_jobs_overlap_after_sentinels_promote_a_lagging_replica() {
 #[test]
 #[ignore = "`cargo xtask test failovers`"]
 fn no_jobs_overlap_after_a_cluster_promotes_lagging_replicas() {
-    let cluster = RedisCluster::start(&stock_redis(), 3, DOWN_AFTER).expect("servers");
+    let cluster = RedisCluster::start(&stock_redis(), 3, NEVER_DOWN).expect("servers");
     let (url, (primaries, replicas)) = (cluster.url(), cluster.nodes().split_at(3));
     let scene = Scene::new(&url, TTL, KINDS);
     primaries.iter().zip(replicas).for_each(|(primary, replica)| fall_behind(primary, replica));
