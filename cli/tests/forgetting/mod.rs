@@ -34,8 +34,9 @@ pub(crate) const KINDS: &[Kind] = &[
 ];
 pub(crate) const WITHOUT_READERS: &[Kind] = KINDS.split_at(4).0;
 
-/// From the end of the delay until all rivals have run, on a busy machine.
-const SERVED_WITHIN: Duration = Duration::from_secs(10);
+/// From the end of the delay until all rivals have run, on a busy machine. A periodic job first waits some seconds for its
+/// predecessor's record.
+const SERVED_WITHIN: Duration = Duration::from_secs(20);
 /// It works until it is killed.
 const HOLDER: &str = r#"trap '' TERM; echo "$LEASEHOLD_TOKEN" >"$LEASEHOLD_NAME.token"
     while :; do echo "$LEASEHOLD_NAME holder" >>log; sleep 0.1; done"#;
