@@ -34,6 +34,8 @@ fn hosts_with_the_crontab_succeed_once_a_day() {
             .replace("| psql ", &format!("| '{}' ", program("psql").display()))
             .replace("/etc/leasehold/password", &bench.path("password"))
             .replace("/opt/app/report.sh", "sh report.sh")
+            // A remote server that has just started grants nothing for one TTL.
+            .replace("--ttl 2m", "--ttl 10s")
     };
     let host = || {
         let line = format!("'{PROGRAM}' {}", local(after("0 2 * * * app /usr/local/bin/leasehold ")));
