@@ -1,4 +1,5 @@
--- As `collect.sql`, for names that are session-level locks. Their claims (`claim.sql`) go with them.
+-- As `collect.sql`, for names that are session-level locks. It also collects a piece of `leases` from the same
+-- name on, because advisory grants leave claims and marks there.
 --
 -- $1 after this name  $2 so many names  $3 how long ago, µs
 WITH piece AS (
@@ -26,10 +27,12 @@ WITH piece AS (
 ), claims AS (
     SELECT r.name
       FROM leasehold.leases AS r
-      JOIN free AS f ON f.name = r.name
-     WHERE r.format = 1 AND r.expires_at = {claim_mark}
+     WHERE r.name = ANY (ARRAY(SELECT n.name FROM leasehold.leases AS n WHERE n.name > $1 ORDER BY n.name LIMIT $2))
+       AND r.format = 1 AND r.expires_at <= clock_timestamp()
        AND r.token_at < clock_timestamp() - $3 * interval '1 microsecond'
-       AND (r.revoked_at IS NULL OR r.revoked_at < clock_timestamp() - interval '1 day')
+       AND (r.revoked_at IS NULL OR r.revoked_at < clock_timestamp()
+            - CASE WHEN r.revoked_by IS NULL THEN $3 * interval '1 microsecond' ELSE interval '1 day' END)
+       AND NOT EXISTS (SELECT FROM leasehold.locks AS o WHERE o.name = r.name AND o.expires_at > clock_timestamp())
        FOR UPDATE OF r SKIP LOCKED
 ), unclaimed AS (
     DELETE FROM leasehold.leases AS r

@@ -193,6 +193,43 @@ async fn a_waiter_gets_the_name_long_before_the_other_modes_grant_would_expire()
 }
 
 #[tokio::test]
+async fn a_lock_and_a_permit_of_different_modes_exclude_each_other() {
+    let (fixture, rows, advisory) = fleet().await;
+    let [rows, advisory] = [rows, advisory].map(|backend| LeaseClient::new(backend, &fixture.watchdog));
+    for (one, other, text) in [(&rows, &advisory, "a"), (&advisory, &rows, "b")] {
+        let (lock, permit) = (one.lock(text), other.lock(text).limit(2));
+        for (first, second) in [(&lock, &permit), (&permit, &lock)] {
+            let held = first.try_acquire().await.expect("granted");
+            assert!(second.try_acquire().await.is_err_and(|error| error.is_held()), "{text}");
+            held.complete().await.expect("released");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lock_in_rows_sees_a_first_advisory_permit_that_its_snapshot_has_missed() {
+    let (fixture, rows, advisory) = fleet().await;
+    let [rows, advisory] = [rows, advisory].map(|backend| LeaseClient::new(backend, &fixture.watchdog));
+    fixture.server.sql(
+        "CREATE FUNCTION stall() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+             PERFORM pg_advisory_xact_lock(7); RETURN NEW; END $$;
+         CREATE TRIGGER stall BEFORE INSERT ON leasehold.leases FOR EACH ROW
+           WHEN (NEW.name = 'n' AND NEW.owner IS NOT NULL) EXECUTE FUNCTION stall()",
+    );
+    let mut user = fixture.user().await;
+    run(&mut user, "SELECT pg_advisory_lock(7)").await;
+    let overtaking = async {
+        until_blocked(&fixture.server, Duration::ZERO).await;
+        let permit = advisory.lock("n").limit(2).try_acquire().await.expect("granted");
+        run(&mut user, "SELECT pg_advisory_unlock(7)").await;
+        permit
+    };
+    let lock = rows.lock("n");
+    let (answer, _permit) = tokio::join!(lock.try_acquire(), overtaking);
+    assert!(answer.as_ref().is_err_and(|error| error.is_held()), "{answer:?}");
+}
+
+#[tokio::test]
 async fn a_transaction_and_a_grant_in_rows_exclude_each_other() {
     let (fixture, rows, _) = fleet().await;
     let (xact, mut user) = (Xact::default(), fixture.user().await);
@@ -229,7 +266,7 @@ async fn an_operator_sees_and_ends_the_grants_of_either_mode() {
 }
 
 #[tokio::test]
-async fn a_claim_is_collected_with_its_lock() {
+async fn an_advisory_client_collects_its_claims() {
     let (fixture, _, advisory) = fleet().await;
     release(&advisory, &grant(&advisory, "free", TTL).await).await;
     grant(&advisory, "held", TTL).await;

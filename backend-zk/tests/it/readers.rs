@@ -307,12 +307,15 @@ async fn a_kept_name_shows_and_releases_its_unsettled_holder() {
     backend.raise_epoch().await.expect("raised");
     let second = granted(backend, &shared()).await;
     force(backend, first.token, None, TTL).await;
+    let mut writer = request("n", TTL);
+    writer.admission = Admission::Queue;
+    assert!(matches!(attempt(backend, &writer).await, Attempt::Held(_)));
     queued(backend).await;
     assert_eq!(shown_tokens(backend).await, [second.token]);
     force(backend, second.token, None, TTL).await;
     assert!(matches!(renew(backend, &second).await, RenewAnswer::Lost(_)));
     let seen = backend.inspect(&name("n")).await.expect("an answer");
-    assert_eq!((seen.holders.len(), seen.waiting), (0, Some(1)));
+    assert_eq!((seen.holders.len(), seen.waiting), (0, Some(2)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
