@@ -79,6 +79,8 @@ impl Need {
     pub const NATIVE_READERS: Need = Need::Fault(Fault::NativeReaders);
     /// [`Need::NATIVE_READERS`] and [`Profile::joint_renewal`]: the store follows [`leasehold_core::ReaderList`].
     pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
+    /// [`Need::NATIVE_READERS`] and [`Profile::reader_keep_for`].
+    pub(crate) const KEPT_READERS: Need = Need::Fault(Fault::KeptReaders);
     /// The store declares [`Durability::Replicated`], and the harness has a [replica set](Harness::replica_set).
     pub const FAILOVER: Need = Need::Fault(Fault::Failover);
     /// The harness has a [server that loses its last writes](Harness::lossy_server).
@@ -170,6 +172,10 @@ impl Need {
             }
             Need::NATIVE_READERS => {
                 declared(profile.shared == Declared::Yes, "the store has no native shared mode")
+            }
+            Need::KEPT_READERS => {
+                Need::NATIVE_READERS.met(harness, backend)?;
+                declared(profile.reader_keep_for == Declared::Yes, "reader_keep_for is not declared")
             }
             Need::READER_LIST => {
                 Need::NATIVE_READERS.met(harness, backend)?;

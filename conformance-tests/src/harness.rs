@@ -239,6 +239,8 @@ pub enum Fault {
     #[doc(hidden)]
     ReaderList,
     #[doc(hidden)]
+    KeptReaders,
+    #[doc(hidden)]
     Permits,
     #[doc(hidden)]
     Full,

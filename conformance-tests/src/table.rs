@@ -548,7 +548,7 @@ pub const CASES: &[Case] = cases! {
         => reader_list::sealed_store_admits_no_reader;
     "shared/forced_release_ends_the_named_reader" needs [Need::READER_LIST, Admin, KeepFor] proven_by [ForceIgnoresFingerprint, ForceReleaseSilent]
         => reader_list::forced_release_ends_the_named_reader;
-    "shared/forced_reader_keeps_writers_out" needs [Need::NATIVE_READERS, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
+    "shared/forced_reader_keeps_writers_out" needs [Need::KEPT_READERS, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
         => reader_list::forced_reader_keeps_writers_out;
 
     "model/random_calls_agree_with_the_model" needs [] proven_by [GrantsTwice, StuckToken, ReacquireNewToken, RenewRevivesExpired, RenewIgnoresOwner, ReleaseIgnoresOwner, KeptNameIsFreedAgain, RepeatedFloorIgnored, ForceReleaseBlind, FenceAcceptsLower, PurgeForgetsMark, ExpiredTokenForgotten, RenewReversesBatch, RenewUsesFirstTtl, RenewUsesFirstFloor, RenewAnchorLate, GrantAnchorLate, ExpiryInWholeSeconds, InspectOverstatesRemaining, HolderInfoDropped, ReleasedTokenForgotten]

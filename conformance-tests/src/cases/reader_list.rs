@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, Claim, Declared, ForceRelease, Grant, HolderInfo, Inspection, LeaseBackend,
-    LeaseName, LostCause, Mode, Page, Released, RenewAnswer, Renewal,
+    AcquireRequest, Attempt, Claim, ForceRelease, Grant, HolderInfo, Inspection, LeaseBackend, LeaseName,
+    LostCause, Mode, Page, Released, RenewAnswer, Renewal,
 };
 
 use super::movable::{has_no_token, last_of, of};
@@ -265,19 +265,17 @@ pub(crate) async fn forced_reader_keeps_writers_out(bench: Bench) -> Result<(), 
     let (first, second) = (read(&a, &name).await?, read(&a, &name).await?);
     force(&first, a.long_ttl()).await?;
     force(&second, Duration::ZERO).await?;
-    if b.profile().reader_keep_for == Declared::Yes {
-        // Its request is repeated, as after a lost reply.
-        let mut again = ForceRelease::new(
-            name.clone(),
-            second.token,
-            "an operator",
-            "stuck",
-            Duration::ZERO,
-            b.context().now(),
-        );
-        again.fingerprint = Some(second.owner.fingerprint());
-        b.admin()?.force_release(&again).await?;
-    }
+    // Its request is repeated, as after a lost reply.
+    let mut again = ForceRelease::new(
+        name.clone(),
+        second.token,
+        "an operator",
+        "stuck",
+        Duration::ZERO,
+        b.context().now(),
+    );
+    again.fingerprint = Some(second.owner.fingerprint());
+    b.admin()?.force_release(&again).await?;
     is_only_kept(&first).await?;
 
     // The other reader dies.
