@@ -47,14 +47,6 @@ pub trait Sweep: Debug + Send + Sync {
         StoreClock::InTokens
     }
 
-    /// Whether the lock or semaphore `name` is in use by clients that share this store's fenced values, but not its leases.
-    /// Such a store's [`forget_fenced`](crate::LeaseAdmin::forget_fenced) keeps the records of that name.
-    #[doc(hidden)]
-    async fn is_used_elsewhere(&self, name: &LeaseName) -> Result<bool, BackendError> {
-        let _ = name;
-        Ok(false)
-    }
-
     /// What clients do with this facet.
     #[doc(hidden)]
     fn scope(&self) -> SweepScope {

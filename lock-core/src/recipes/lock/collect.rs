@@ -181,11 +181,6 @@ impl LeaseClient {
         }
     }
 
-    pub(super) async fn is_used_elsewhere(&self, name: &LeaseName) -> Result<bool, BackendError> {
-        let Some(sweep) = self.backend().facets().sweep else { return Ok(false) };
-        self.bounded(OP, Effect::None, sweep.is_used_elsewhere(name)).await
-    }
-
     /// Removes the fenced values of `name` and their high-water mark, including its step log, revocations and progress. It
     /// takes the lock meanwhile. Returns false if the store cannot remove a mark, in which case only the values are gone.
     ///
@@ -205,9 +200,6 @@ impl LeaseClient {
             // why: refused before anything was sent.
             let refusal = BackendError::refusal(ErrorKind::ConfigInvalid, profile.name, OP, message);
             return Err(refusal.with_name(name).into());
-        }
-        if self.is_used_elsewhere(name).await? {
-            return Err(Error::Held { name: name.clone(), waited: Duration::ZERO, seen: Box::default() });
         }
         let ttl = FORGET_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let lease = self.lock(name).ttl(ttl).wait(Duration::ZERO).acquire_for_removal().await?;

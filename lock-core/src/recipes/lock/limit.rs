@@ -306,7 +306,7 @@ impl LimitRecord {
                 return Ok(false);
             }
         }
-        Ok(self.is_free(limit, 0).await? && !self.client.is_used_elsewhere(self.semaphore.0.name()).await?)
+        self.is_free(limit, 0).await
     }
 
     /// Whether all permits from index `first` on are free.
