@@ -146,7 +146,6 @@ const VARIANTS: &[(&str, &[&str])] = &[
     ("-- forced", &["force_readers"]),
     ("-- unforced", &["release_reader"]),
     ("-- permit", &["release_permit"]),
-    ("-- marking", &["lock_permit"]),
     ("-- polling", &["join_polling"]),
     ("-- reader", &["join_reader"]),
 ];

@@ -205,7 +205,6 @@ statements! {
     lock_give_back = "sql/lock_give_back.sql",
     lock_gone = "sql/lock_gone.sql",
     lock_name = "sql/lock_name.sql",
-    lock_permit = "sql/lock_acquire.sql",
     lock_reacquire = "sql/lock_reacquire.sql",
     lock_release = "sql/lock_release.sql",
     lock_stands = "sql/lock_stands.sql",

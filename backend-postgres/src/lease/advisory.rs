@@ -28,7 +28,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use leasehold_backend_common::call::Call;
-use leasehold_core::backend::Rival;
 use leasehold_core::{
     AcquireRequest, BackendError, BootTime, Claim, Effect, ErrorKind, Grant, LeaseName, LostCause, OwnerId,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token,
@@ -123,16 +122,11 @@ impl Store {
         let mut session = seat.turn(&self.context, deadline).await;
         let cut_off_ms = cut_off_ms(request.store_ttl);
         let query = |statement| acquire_query(statement, &request, not_after).bind(cut_off_ms.to_string());
-        let Statements { lock_acquire, lock_permit, lock_reacquire, .. } = &*self.statements;
-        let is_guessed = !matches!(request.rival, Some(Rival::Lock(_)))
-            && session.as_ref().is_some_and(|held| !held.has_lease)
+        let Statements { lock_acquire, lock_reacquire, .. } = &*self.statements;
+        let is_guessed = session.as_ref().is_some_and(|held| !held.has_lease)
             && self.released.take(&request.name, self.now()) == Some(Hint::OwnRelease);
-        let first = match &request.rival {
-            Some(Rival::Lock(lock)) => query(lock_permit).bind(lock.as_str().to_owned()),
-            _ if is_guessed => query(lock_reacquire),
-            _ => query(lock_acquire),
-        };
-        let mut asked = self.ask(call, &seat, &mut session, first).await;
+        let first = if is_guessed { lock_reacquire } else { lock_acquire };
+        let mut asked = self.ask(call, &seat, &mut session, query(first)).await;
         if is_guessed && matches!(&asked, Ok(Some(rows)) if rows.is_empty()) {
             asked = self.ask(call, &seat, &mut session, query(lock_acquire)).await;
         }

@@ -4,8 +4,6 @@
 -- statement the server ends this session, in ms. The lock may be counted twice where its owner asks again: a release
 -- gives it up however often it is counted, since a session holds one name only.
 --
--- `lock_permit` also marks the lock of the semaphore $8, as a grant of permits in rows does.
---
 -- Returns one row: the token, or NULL, whether this session has the lock all the same, and what was seen.
 WITH seen AS MATERIALIZED (
     SELECT l.name, l.id, l.format, l.owner, l.token, l.info, l.expires_at, l.acquired_at, l.queue AS queue,
@@ -51,7 +49,6 @@ WITH seen AS MATERIALIZED (
        AND (l.owner = excluded.owner OR (l.expires_at <= clock_timestamp() AND {is_next l}))
        AND extract(epoch FROM clock_timestamp()) * 1000000 <= $6
  RETURNING l.token
-), semaphore AS (SELECT $8::text AS name FROM granted), marked AS ({mark_lock} -- marking
 )
 SELECT g.token AS granted, (SELECT c.has_no_permits FROM claimed AS c) AS has_no_permits,
        coalesce(s.locked, false) AS locked,
