@@ -113,6 +113,12 @@ const FRAGMENTS: &[(&str, &str)] = &[
         "(coalesce(l.revoked_at < now(), true) AND NOT EXISTS (SELECT FROM leasehold.fence_values AS v \
          WHERE v.name = 'leasehold:limit/' || $1 AND v.key = 'limit'))",
     ),
+    // Of the name $1, in either mode. The full stop follows the hyphen.
+    (
+        "{is_permit_taken}",
+        "EXISTS (SELECT FROM (SELECT name, expires_at FROM leasehold.leases UNION ALL SELECT name, expires_at FROM leasehold.locks) AS p \
+         WHERE p.name > $1 || '#permit-' AND p.name < $1 || '#permit.' AND p.expires_at > clock_timestamp())",
+    ),
     // Follows the grant of permits, and returns whether the lock of `semaphore.name` is free in both modes, or no row.
     // It locks and marks that name's row, so a grant of the lock either precedes it and is seen, or follows its commit and sees
     // the mark. An expiry on 1970-01-02 is the claim of an advisory grant.

@@ -150,8 +150,12 @@ impl Xact {
             let text = survey.map_or_else(String::new, |survey| format!("{survey}; "));
             let text = text + &self.acquire.with(&[Literal::Name(name)]);
             let mut rows = (**transaction).fetch_all(AssertSqlSafe(text)).await.map_err(missing)?;
+            let is_permit_taken: bool = rows.pop().ok_or(sqlx::Error::RowNotFound)?.try_get(0)?;
             let row = rows.pop().ok_or(sqlx::Error::RowNotFound)?;
             rows.first().map_or(Ok(()), |survey| self.refuse_recovering(survey))?;
+            if is_permit_taken {
+                return Ok(XactAttempt::Held);
+            }
             if let Some(token) = row.try_get::<Option<i64>, _>("granted")? {
                 return Token::try_from(token).map(XactAttempt::Granted).map_err(|_| XactError::Corrupt);
             }

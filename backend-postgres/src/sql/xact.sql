@@ -3,6 +3,7 @@
 --
 -- $1 name
 -- Returns one row: the token, or NULL; whether there is a floor for tokens; whether the name has a row, and its layout.
+-- A second statement returns whether a permit is taken. Its snapshot shows those that were granted before the claim.
 WITH seen AS MATERIALIZED (
     SELECT l.*, l.expires_at > clock_timestamp() AS live FROM leasehold.locks AS l WHERE l.name = $1
 ), base AS MATERIALIZED (
@@ -10,7 +11,7 @@ WITH seen AS MATERIALIZED (
 ), locked AS MATERIALIZED (
     SELECT s.id, pg_try_advisory_xact_lock('leasehold.locks'::regclass::oid::int, s.id) AS got
       FROM seen AS s
-     WHERE s.format = 1 AND NOT s.live
+     WHERE s.format = 1 AND NOT s.live AND NOT {is_permit_taken}
        AND NOT EXISTS (SELECT FROM leasehold.leases AS r
                         WHERE r.name = $1 AND (r.expires_at > clock_timestamp() OR r.format <> 1))
 ), wanted AS (
@@ -28,4 +29,5 @@ WITH seen AS MATERIALIZED (
 SELECT (SELECT g.token FROM granted AS g) AS granted,
        (SELECT b.floor IS NOT NULL FROM base AS b) AS prepared,
        EXISTS (SELECT FROM seen) AS present,
-       coalesce((SELECT s.format FROM seen AS s), 1::smallint) AS format
+       coalesce((SELECT s.format FROM seen AS s), 1::smallint) AS format;
+SELECT {is_permit_taken}

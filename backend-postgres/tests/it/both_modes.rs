@@ -250,6 +250,28 @@ async fn a_transaction_and_a_grant_in_rows_exclude_each_other() {
 }
 
 #[tokio::test]
+async fn a_transaction_and_the_permits_of_its_name_exclude_each_other() {
+    let (fixture, rows, advisory) = fleet().await;
+    let (xact, mut user) = (Xact::default(), fixture.user().await);
+    let watchdog = leasehold_core::Watchdog::global().expect("threads");
+    for (backend, text) in [(rows, "a"), (advisory, "b")] {
+        let pool = LeaseClient::new(backend, &watchdog).lock(text).limit(2);
+        let permit = pool.try_acquire().await.expect("granted");
+        let mut tx = user.begin().await.expect("begun");
+        assert_eq!(xact.try_acquire(&mut tx, &name(text)).await.expect("answered"), XactAttempt::Held);
+        tx.commit().await.expect("committed");
+        permit.release().await.expect("released");
+
+        let mut tx = user.begin().await.expect("begun");
+        let taken = xact.try_acquire(&mut tx, &name(text)).await.expect("answered");
+        assert!(matches!(taken, XactAttempt::Granted(_)), "{taken:?}");
+        assert!(pool.try_acquire().await.is_err(), "a permit beside the transaction");
+        tx.commit().await.expect("committed");
+        pool.acquire().await.expect("granted").release().await.expect("released");
+    }
+}
+
+#[tokio::test]
 async fn an_operator_sees_and_ends_the_grants_of_either_mode() {
     let (_fixture, rows, advisory) = fleet().await;
     for (holder, operator, text) in [(&rows, &advisory, "a"), (&advisory, &rows, "b")] {
