@@ -164,11 +164,12 @@ impl Lock {
         Ok(run_and_release(self.try_acquire().await?, work).await?)
     }
 
-    /// Waits for the lock, also through outages of the store, and returns its guard.
+    /// Waits for the lock, also through outages and recovery delays of the store, and returns its guard.
     ///
     /// # Errors
     /// [`Error::Held`] if the [wait](Lock::wait) ends first, and at once inside a `run` whose lock this call would wait
-    /// for. Invalid input is rejected before any write.
+    /// for. A try or a wait that ends in a [recovery delay](crate::BackendError::recovers_in) fails with [`Error::Backend`]
+    /// instead. Invalid input is rejected before any write.
     ///
     /// # Cancel safety
     /// Dropping the future leaves no grant.
