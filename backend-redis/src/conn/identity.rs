@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use leasehold_core::BootTime;
-use leasehold_core::backend::{Incarnation, LatestIncarnation, Promotion, Replication};
+use leasehold_core::backend::{Incarnation, LatestIncarnation, Replication};
 use parking_lot::Mutex;
 use redis::{Cmd, Value};
 
@@ -128,11 +128,15 @@ impl Identity {
         let Some(clock_us) = told.clock_us.filter(|_| is_wanted) else { return syncs };
 
         let mut seen = Incarnation::new(&server.run_id, clock_us / 1_000, told.read);
-        seen.lineage = server.term().unwrap_or_default().to_owned();
-        // The server does not tell when it was promoted.
-        seen.promotion = server.term().map_or(Promotion::Never, |_| Promotion::Ago(Duration::ZERO));
+        // The ID of any other primary changes when its first replica attaches.
+        if server.has_second_history {
+            seen.lineage.clone_from(&server.replication_id);
+        }
+        seen.promotion = server.promotion();
+        (seen.stream, seen.follows) = (server.replication_id.clone(), server.earlier_id.clone());
         seen.uptime = server.uptime.unwrap_or_default();
-        seen.survives_restart = syncs;
+        // A replica that is restarted as a primary looks like this server after a restart.
+        seen.survives_restart = syncs && !server.has_backlog && self.replicas(server, watched) == 0;
         if self.config.wait_replicas >= self.replicas(server, watched).max(1) {
             seen.replication = Replication::AwaitedByClient;
         }

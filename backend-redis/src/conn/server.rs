@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use leasehold_backend_common::ServerClock;
+use leasehold_core::backend::Promotion;
 use leasehold_core::{BackendError, BootTime, ErrorKind};
 use parking_lot::Mutex;
 use redis::{Cmd, Value};
@@ -46,9 +47,13 @@ pub(crate) struct Server {
     /// Whether its data continues another replication history: after a promotion, and from Redis 7 on also after a restart from
     /// the snapshot of a primary with replicas.
     pub(crate) has_second_history: bool,
-    replication_id: String,
-    /// Whether it shows that it has received nothing as a replica. Redis 6.2 does not.
-    has_never_followed: bool,
+    pub(super) replication_id: String,
+    /// The ID of that other history.
+    pub(super) earlier_id: String,
+    /// Whether it shows no bytes received as a replica. Redis 6.2 does not count them.
+    has_received_nothing: bool,
+    /// Whether it has had a replica lately.
+    pub(super) has_backlog: bool,
 }
 
 /// How strict the look is.
@@ -90,16 +95,23 @@ impl Server {
                 }
                 "second_repl_offset" => server.has_second_history = value != "-1",
                 "master_replid" => server.replication_id = value.to_owned(),
-                "total_net_repl_input_bytes" => server.has_never_followed = value == "0",
+                "master_replid2" => server.earlier_id = value.to_owned(),
+                "repl_backlog_active" => server.has_backlog = value == "1",
+                "total_net_repl_input_bytes" => server.has_received_nothing = value == "0",
                 _ => {}
             }
         }
         server
     }
 
-    /// Identifies the promotion of a former replica. The ID of any other primary changes when its first replica attaches.
-    pub(crate) fn term(&self) -> Option<&str> {
-        (self.has_second_history && !self.has_never_followed).then_some(&self.replication_id)
+    /// The server does not tell when it was promoted.
+    pub(super) fn promotion(&self) -> Promotion {
+        match (self.has_second_history, self.has_received_nothing) {
+            (false, _) => Promotion::Never,
+            (true, false) => Promotion::Ago(Duration::ZERO),
+            // A primary that has restarted, or a replica that never reached its primary or whose statistics were reset.
+            (true, true) => Promotion::Unknown,
+        }
     }
 
     /// What `HELLO` and the setting `maxmemory-policy` tell of a server without `INFO`. One that does not tell its role is
@@ -285,13 +297,21 @@ mod tests {
 
     #[test]
     fn a_promotion_is_told_from_a_restart() {
-        for (what, info, term) in [
-            ("a first primary", "second_repl_offset:-1\ntotal_net_repl_input_bytes:0", None),
-            ("restarted from a snapshot", "second_repl_offset:51\ntotal_net_repl_input_bytes:0", None),
-            ("promoted", "second_repl_offset:51\ntotal_net_repl_input_bytes:309", Some("id")),
-            ("promoted, in Redis 6.2", "second_repl_offset:51", Some("id")),
+        for (what, info, promotion) in [
+            ("a first primary", "second_repl_offset:-1\ntotal_net_repl_input_bytes:0", Promotion::Never),
+            (
+                "restarted from a snapshot",
+                "second_repl_offset:51\ntotal_net_repl_input_bytes:0",
+                Promotion::Unknown,
+            ),
+            (
+                "promoted",
+                "second_repl_offset:51\ntotal_net_repl_input_bytes:309",
+                Promotion::Ago(Duration::ZERO),
+            ),
+            ("promoted, in Redis 6.2", "second_repl_offset:51", Promotion::Ago(Duration::ZERO)),
         ] {
-            assert_eq!(Server::read(&format!("master_replid:id\n{info}")).term(), term, "{what}");
+            assert_eq!(Server::read(info).promotion(), promotion, "{what}");
         }
     }
 

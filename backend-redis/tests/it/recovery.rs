@@ -138,6 +138,45 @@ async fn a_promotion_delays_unless_the_replica_was_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_promotion_delays_whatever_happens_before_a_client_notices_it() {
+    for what in ["its statistics are reset", "it restarts", "its primary has crashed"] {
+        let (old, watchdog) = (start(Persistence::Snapshot), watchdog());
+        let new = RedisOptions::new().persistence(Persistence::Snapshot).replica_of(old.addr());
+        let new = new.start().expect("a replica");
+        new.wait_linked();
+        let mut config = config(old.addr());
+        config.wait_replicas = 1;
+        assert!(!is_delayed(&connect(&config, &watchdog).await, "n").await, "{what}");
+        in_step(&old, &new).await;
+        match what {
+            "it restarts" => {
+                new.must(["SAVE"]);
+                old.kill();
+                new.restart(Keep::Data).expect("restarted");
+            }
+            "its primary has crashed" => {
+                old.must(["SAVE"]);
+                old.restart(Keep::Data).expect("restarted");
+                old.must(["SET", "later", "1"]);
+                in_step(&old, &new).await;
+            }
+            _ => {}
+        }
+        new.must(["REPLICAOF", "NO", "ONE"]);
+        if what == "its statistics are reset" {
+            new.must(["CONFIG", "RESETSTAT"]);
+        }
+        let client = connect(&crate::support::config(new.addr()), &watchdog).await;
+        let Err(AcquireError::Backend(error)) =
+            client.try_acquire(&name("n"), &Settings::new().ttl(LONG)).await
+        else {
+            panic!("no delay if {what}")
+        };
+        assert!(error.recovers_in().is_some(), "{what}: {error}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_connection_that_outlives_a_demotion_shows_the_next_promotion() {
     let (server, other, watchdog) = (start(Persistence::Off), start(Persistence::Off), watchdog());
     let backend = RedisBackend::connect(config(server.addr()), watchdog.context()).await.expect("connected");

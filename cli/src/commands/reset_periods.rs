@@ -1,6 +1,6 @@
 //! `leasehold reset-periods`: forgets finished periods and keys.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use clap::Args;
 use leasehold::{LeaseName, Schedule, Settings};
@@ -44,9 +44,8 @@ pub(crate) fn run(target: Target<'_>, args: &ResetArgs) -> Result<Ending, Failur
         let ttl = RESET_TTL.max(profile.ttl_min).min(profile.ttl_max);
         let lock = client.lock(name).settings(Settings::new().reporting_recovery()).ttl(ttl).label(who());
         let schedule = args.once_per.clone().or_else(|| args.once_for.clone());
-        let began = Instant::now();
         let reset = async || {
-            let lock = lock.clone().wait(args.wait.saturating_sub(began.elapsed()));
+            let lock = lock.clone().wait(args.wait);
             let forgotten = match args.older_than {
                 Some(age) => lock.reset_keys_older_than(age).await,
                 None => lock.reset_periods(schedule.clone()).await,

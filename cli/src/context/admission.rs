@@ -56,16 +56,17 @@ impl Admission<'_> {
         step: impl AsyncFn(Duration) -> Result<T, Failure>,
         pause: impl AsyncFn(Duration) -> Result<(), Failure>,
     ) -> Result<T, Failure> {
-        let (began, before) = (SystemClock.now(), *waited);
+        let (began, before) = (Cell::new(SystemClock.now()), *waited);
         let waited = Cell::from_mut(waited);
-        let pause = async |time: Duration| {
-            pause(time).await?;
-            waited.set(before + SystemClock.now().since(began));
-            Ok::<_, Failure>(())
-        };
+        let used = || before + SystemClock.now().since(began.get());
+        // A recovery delay uses none of the wait: all hosts start together after it, and have to wait for each other.
         let delayed = async |time: Duration| {
             self.note_response();
-            pause(time).await
+            waited.set(used());
+            let paused_at = SystemClock.now();
+            pause(time).await?;
+            began.set(began.get() + SystemClock.now().since(paused_at));
+            Ok(())
         };
         let mut retry = Retry::of_connection(Duration::MAX);
         loop {
@@ -73,7 +74,7 @@ impl Admission<'_> {
             let step = async || step(waited.get()).await;
             let result = outwait_pausing(self.reporter, Some(self.name), step, &delayed).await;
             let now = SystemClock.now();
-            let left = self.wait.saturating_sub(before + now.since(began));
+            let left = self.wait.saturating_sub(used());
             let failure = match result {
                 Err(failure) if !left.is_zero() => failure,
                 result => return result,
@@ -96,6 +97,7 @@ impl Admission<'_> {
                 self.reporter.say(weight, "warning", fields, line);
             }
             pause(next.since(now).min(left)).await?;
+            waited.set(used());
         }
     }
 

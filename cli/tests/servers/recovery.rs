@@ -113,7 +113,7 @@ fn the_opt_out_of_the_warning_skips_the_delay() {
 }
 
 #[test]
-fn one_of_two_hosts_runs_the_job_and_the_delay_counts_towards_their_wait() {
+fn one_of_two_hosts_runs_the_job_and_the_other_still_has_its_wait() {
     let store = Store::new();
     store.crash();
     let job = "echo up >up; until [ -e end ]; do sleep 0.05; done";
@@ -134,7 +134,7 @@ fn one_of_two_hosts_runs_the_job_and_the_delay_counts_towards_their_wait() {
         let [delay] = events("recovery_delay")[..] else { panic!("{ran:?}") };
         let left: u64 = field(delay, "remaining_ms").expect("a field").parse().expect("a number");
         assert!((1..7_000).contains(&left) && field(delay, "lease").as_deref() == Some("j"), "{delay}");
-        assert!(events("waiting").is_empty(), "the delay has used up the wait: {ran:?}");
+        assert!(ran.code == 0 || !events("waiting").is_empty(), "the delay has used up the wait: {ran:?}");
     }
 }
 
@@ -151,6 +151,15 @@ fn a_waiter_does_not_start_beside_a_holder_that_the_store_forgot() {
     assert!(ran.code == 0 && crashed.elapsed() >= TTL, "{ran:?}");
     assert_warned_once(&ran);
     assert_eq!(store.finish("first", holder).code, 76);
+}
+
+#[test]
+fn inspect_names_the_restart() {
+    let store = Store::new();
+    assert!(!store.succeed(&["inspect", "j"]).stdout.contains("may have forgotten"));
+    store.crash();
+    let ran = store.succeed(&["inspect", "j"]);
+    assert!(ran.stdout.contains("cause     The server started or failed over about"), "{ran:?}");
 }
 
 #[test]

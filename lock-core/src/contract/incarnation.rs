@@ -56,6 +56,9 @@ pub trait Forgetful: LeaseBackend {
 pub trait RecoveryDelay: Debug + Send + Sync {
     /// Fails as an acquire would, if a name that `request` depends on is in its delay. What was `seen` may then be outdated.
     async fn confirm_refusal(&self, request: &AcquireRequest, seen: &Contention) -> Result<(), BackendError>;
+
+    /// The time since the server of `name` may last have lost grants. `None` if it delays nobody.
+    async fn time_since_loss(&self, name: &LeaseName) -> Result<Option<Duration>, BackendError>;
 }
 
 /// One server process in one term as the primary, and what it knows about its durability.
@@ -74,6 +77,10 @@ pub struct Incarnation {
     pub survives_restart: bool,
     /// Whether every acknowledged write is on each replica that can take over.
     pub replication: Replication,
+    /// Identifies the stream of writes that the server sends to its replicas, if a promoted one can name it in `follows`.
+    pub stream: String,
+    /// The `stream` that the server followed until its promotion. If that is not the noted one, another primary came in between.
+    pub follows: String,
     /// Whether the server is on a loopback address or a Unix socket. Such a server is used at once if it has no note.
     pub is_local: bool,
     /// Tells the servers of a sharded store apart. A replica that takes over has the number of its primary.
@@ -122,6 +129,8 @@ impl Incarnation {
             promotion: Promotion::Unknown,
             survives_restart: false,
             replication: Replication::Asynchronous,
+            stream: String::new(),
+            follows: String::new(),
             is_local: false,
             shard: 0,
             note: None,

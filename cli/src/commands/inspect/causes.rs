@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold::{FinishedPeriod, HoldMode, Holder, Holders, LeaseName, Schedule};
+use leasehold::{FinishedPeriod, HoldMode, Holder, Holders, LeaseName, Schedule, Settings};
 
 use crate::context::config::{STORE_VAR, Store, Surroundings};
 use crate::context::marks::Marks;
@@ -15,6 +15,9 @@ use crate::output::text::plain;
 /// More configured stores than this are not suggested one by one.
 const OTHER_STORES_MAX: usize = 5;
 
+/// Hardly any job has a longer TTL, so an earlier restart is not worth a mention.
+const LONG_TTL: Duration = Duration::from_secs(24 * 3600);
+
 /// What was read about a name.
 pub(super) struct Findings<'a> {
     pub(super) name: &'a LeaseName,
@@ -23,6 +26,8 @@ pub(super) struct Findings<'a> {
     /// The limit that an operator has set.
     pub(super) set_limit: Option<u32>,
     pub(super) finished: Result<Vec<FinishedPeriod>, String>,
+    /// The time since the server may have lost grants.
+    pub(super) since_loss: Option<Duration>,
     pub(super) store: &'a Store,
     pub(super) is_store_from_flag: bool,
 }
@@ -34,7 +39,9 @@ impl Findings<'_> {
         let suggest = Suggest::new(self.store);
         let found = [self.limited(&suggest), self.held(&suggest), self.kept(&suggest)];
         let mut causes: Vec<_> = found.into_iter().flatten().chain(self.done(&suggest)).collect();
+        causes.extend(self.recovering(Settings::TTL));
         if causes.is_empty() {
+            causes.extend(self.recovering(LONG_TTL));
             causes.push(self.in_use().unwrap_or_else(|| self.nothing(&suggest)));
         }
         let mut text = format!("store     {} ({})\n", self.store.url, self.origin());
@@ -54,6 +61,15 @@ impl Findings<'_> {
             Store { is_implicit: true, .. } => "this user's own file, because no store was chosen".to_owned(),
             _ => "the default of the configuration".to_owned(),
         }
+    }
+
+    /// The recovery delay, if it stops a job with this `ttl`.
+    fn recovering(&self, ttl: Duration) -> Option<Cause> {
+        let since = show(Duration::from_secs(self.since_loss.filter(|since| *since < ttl)?.as_secs()));
+        let cause = format!(
+            "The server started or failed over about {since} ago, and may have forgotten leases. A job starts only when its --ttl has passed since then"
+        );
+        Some(Cause(cause, Vec::new()))
     }
 
     fn limited(&self, suggest: &Suggest) -> Option<Cause> {
@@ -262,6 +278,7 @@ mod tests {
         let seen = &Holders::from(own);
         let (name, finished) = (&seen.name, Ok(Vec::new()));
         Findings {
+            since_loss: None,
             name,
             seen,
             waiting: None,

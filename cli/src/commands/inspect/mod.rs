@@ -98,9 +98,15 @@ async fn inspect(
             None => Ok(Vec::new()),
         }
     };
-    let (queue, set_limit, finished) = tokio::join!(queue, set_limit, finished);
+    let since_loss = async {
+        let facets = client.backend().facets();
+        let delay = facets.serving.map_or(facets, |store| store.facets()).recovery?;
+        optional(context, until, delay.time_since_loss(name)).await.ok()?
+    };
+    let (queue, set_limit, finished, since_loss) = tokio::join!(queue, set_limit, finished, since_loss);
     let (waiting, is_store_from_flag) = (queue.total(), target.store.is_some());
-    let findings = Findings { name, seen: &seen, waiting, set_limit, finished, store, is_store_from_flag };
+    let findings =
+        Findings { name, seen: &seen, waiting, set_limit, finished, since_loss, store, is_store_from_flag };
     let findings = plain_lines(&(queue.text() + &findings.text())).into_owned();
     // The queue has the count, with the waiters for permits.
     let mut own = own;

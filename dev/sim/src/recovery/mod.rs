@@ -151,9 +151,11 @@ pub fn simulate_recovery(seed: u64, has_delay: bool) -> Outcome {
     drop(Counts::take());
     let mut rng = fastrand::Rng::with_seed(seed);
     let plan = draw_plan(&mut rng);
+    let is_durable = rng.u32(..5) == 0;
     let setup = Setup {
-        is_durable: rng.u32(..5) == 0,
-        shows_promotions: rng.bool(),
+        is_durable,
+        // A replica that does not show its promotion cannot show that it has every write.
+        shows_promotions: rng.bool() || is_durable,
         grants_permits: rng.bool(),
         sends_note: rng.bool(),
         has_delay,

@@ -280,6 +280,11 @@ impl RecoveryDelay for Recovering {
         }
         Ok(())
     }
+
+    async fn time_since_loss(&self, name: &LeaseName) -> Result<Option<Duration>, BackendError> {
+        let verdict = self.verdict(name).await?;
+        Ok(verdict.and_then(|it| Some(it.age? + self.context.now().since(it.server.read.end))))
+    }
 }
 
 #[async_trait]

@@ -18,6 +18,8 @@ pub(super) struct Note {
     first: Option<String>,
     survives_restart: bool,
     survives_failover: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    stream: String,
 }
 
 impl Note {
@@ -59,6 +61,7 @@ impl Note {
             first,
             survives_restart: server.survives_restart,
             survives_failover,
+            stream: if survives_failover { server.stream.clone() } else { String::new() },
         }
     }
 
@@ -99,8 +102,10 @@ impl Note {
         if self.lineage == server.lineage {
             self.survives_restart && server.survives_restart
         } else {
-            // A replica that has restarted since may have lost what it had received.
-            self.survives_failover && server.promotion != Promotion::Never
+            // A replica that has restarted since, or has copied a restarted primary, may have lost what it had received.
+            self.survives_failover
+                && matches!(server.promotion, Promotion::Ago(_))
+                && self.stream == server.follows
         }
     }
 }

@@ -105,6 +105,15 @@ impl LeaseAdmin for QuorumBackend {
         self.nodes.raise(OP, floor).await.map(|()| epoch)
     }
 
+    /// A node that cannot do so demands no `min_epoch` of the quorum's clients: the others restore its epoch.
+    async fn persist_epoch(&self) -> Result<(), BackendError> {
+        const OP: &str = "persist_epoch";
+        self.refuse_closed(OP)?;
+        let said =
+            self.nodes.ask_all(PATIENCE, |store| async move { admin(&*store, OP)?.persist_epoch().await });
+        self.nodes.of_majority(OP, None, said.await).map(drop)
+    }
+
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         const OP: &str = "collect";
         self.refuse_closed(OP)?;
