@@ -121,14 +121,14 @@ const FRAGMENTS: &[(&str, &str)] = &[
     ),
     // Follows the grant of permits, and returns whether the lock of `semaphore.name` is free in both modes, or no row.
     // It locks and marks that name's row, so a grant of the lock either precedes it and is seen, or follows its commit and sees
-    // the mark. An expiry on 1970-01-02 is the claim of an advisory grant.
+    // the mark. A held row is marked too: its next grant may already have its snapshot. An expiry on 1970-01-02 is the claim of an advisory grant.
     (
         "{mark_lock}",
         "INSERT INTO leasehold.leases AS k (name, token, token_at, expires_at, acquired_at, revoked_at) \
          SELECT name, 1, now(), 'epoch', now(), clock_timestamp() FROM semaphore \
          ON CONFLICT (name) DO UPDATE SET revoked_at = clock_timestamp() \
-         WHERE k.format = 1 AND k.expires_at <= clock_timestamp() \
-         RETURNING k.expires_at <> timestamptz '1970-01-02 00:00+00' AND NOT EXISTS \
+         WHERE k.format = 1 \
+         RETURNING k.expires_at <= clock_timestamp() AND k.expires_at <> timestamptz '1970-01-02 00:00+00' AND NOT EXISTS \
          (SELECT FROM leasehold.locks AS o WHERE o.name = k.name AND o.expires_at > clock_timestamp()) AS is_free",
     ),
     ("{limit}", "SELECT v.value FROM leasehold.fence_values AS v WHERE v.name = $12 AND v.key = 'limit'"),

@@ -88,6 +88,7 @@ impl Store {
                     }
                     let mut grant = grant(request, token, &permits);
                     grant.is_unrivalled = !has_rival && self.rival_of(request).is_some();
+                    grant.has_rival = has_rival;
                     return Ok(Attempt::Granted(grant));
                 }
                 Answer::Held(refusal) => return held(OP, request.mode, &refusal).map(Attempt::Held),

@@ -132,3 +132,19 @@ async fn a_client_whose_reply_was_lost_finds_its_permit_behind_free_ones() {
     let (permit, ()) = tokio::join!(lock.acquire(), losing);
     assert_eq!(*permit.expect("granted again").name(), semaphore().permit(20));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_that_may_not_read_a_semaphore_takes_no_lock_beside_its_permits() {
+    use leasehold_core::{Error, ErrorKind, LeaseClient};
+
+    let fixture = least_privileged().await;
+    let client = LeaseClient::new(fixture.backend.clone(), &fixture.watchdog);
+    let _permit = client.lock("pool").limit(1).try_acquire().await.expect("granted");
+    fixture.server.must(["ACL", "SETUSER", "app", "-hget"]);
+    let refused = client.lock("pool").try_acquire().await;
+    assert!(
+        matches!(&refused, Err(Error::Backend(e)) if e.kind() == ErrorKind::PermissionDenied),
+        "{refused:?}"
+    );
+    client.lock("other").try_acquire().await.expect("granted").release().await.expect("released");
+}

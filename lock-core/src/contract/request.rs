@@ -165,6 +165,8 @@ pub struct Grant {
     pub further: Vec<Claim>,
     /// The store has found the [rival](AcquireRequest::rival) absent, in the step that made this grant or after it. False is always safe.
     pub is_unrivalled: bool,
+    /// The store has found a record of the rival. A caller that may not read it is then refused.
+    pub has_rival: bool,
 }
 
 impl Grant {
@@ -179,6 +181,7 @@ impl Grant {
             mode: request.mode,
             further: Vec::new(),
             is_unrivalled: false,
+            has_rival: false,
         }
     }
 

@@ -210,3 +210,22 @@ async fn a_lock_that_is_named_like_a_slot_has_its_own_holders() -> Result<(), Er
     }
     Ok(())
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lock_that_has_yet_to_find_a_permit_makes_no_try_for_another_permit_busy() {
+    use leasehold_core::{AcquireRequest, OwnerId, ReleaseRequest};
+
+    let store = leasehold_core::testing::TestStore::on_tokio_clock();
+    let (client, context) = (store.client(), store.watchdog().context());
+    let pool = client.lock("pool").limit(3);
+    let _first = pool.try_acquire().await.expect("granted");
+    let name = crate::support::name("pool");
+    let lock = AcquireRequest::new(name, OwnerId::random(), Duration::from_secs(30), context.now());
+    client.backend().acquire(&lock).await.expect("granted");
+    let yields = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        client.backend().release(&ReleaseRequest::new(lock.claim(), context.now())).await.expect("released");
+    };
+    let (second, ()) = tokio::join!(pool.try_acquire(), yields);
+    second.expect("a permit is free").release().await.expect("released");
+}

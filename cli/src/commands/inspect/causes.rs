@@ -219,7 +219,7 @@ impl Findings<'_> {
             }
             Some(limit) if taken > 0 => {
                 format!(
-                    "{taken} of {limit} permits are taken, so only a job that needs more than the rest has to wait"
+                    "{taken} of {limit} permits are taken, so only a job without --limit, or one that needs more than the rest, has to wait"
                 )
             }
             _ => return None,

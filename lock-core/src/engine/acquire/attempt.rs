@@ -164,6 +164,7 @@ impl<'a> Pursuit<'a> {
             if let Some(rivalry) = &mut rivalry
                 && !(grant.is_unrivalled && client.backend().facets().checks_rivals)
             {
+                rivalry.exists |= grant.has_rival;
                 if let Some(seen) = Box::pin(self.yield_to(rivalry)).await? {
                     return self.refused(seen).await;
                 }
@@ -185,7 +186,7 @@ impl<'a> Pursuit<'a> {
         }
     }
 
-    async fn refused(&self, seen: Contention) -> Result<TryAcquire, AcquireError> {
+    async fn refused(&self, mut seen: Contention) -> Result<TryAcquire, AcquireError> {
         // Such a refusal comes from reads, which a server in its recovery delay answers from outdated records.
         if self.is_emulated() || seen.rival.is_some() {
             let facets = self.client.backend().facets();
@@ -193,6 +194,12 @@ impl<'a> Pursuit<'a> {
                 let request = self.request(self.client.now(), None);
                 delay.confirm_refusal(&request, &seen).await.map_err(|error| error.with_name(self.name))?;
             }
+        }
+        if let (Some(route), Some(_), Some(_)) = (self.route, &seen.rival, &seen.holder)
+            && !seen.is_transient
+            && self.client.now() >= self.waits_until
+        {
+            seen.is_transient = Box::pin(Rivalry::has_own_kind(self.client, self.name, route.role())).await;
         }
         events::held(self.client.profile().name, self.name, &seen);
         Ok(TryAcquire::Held(seen))

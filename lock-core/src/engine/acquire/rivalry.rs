@@ -32,6 +32,8 @@ pub(super) struct Rivalry {
     wants_permits: bool,
     /// It then looks before each attempt too, because a grant that it gives back costs it its place in the queue.
     pub(super) has_met: bool,
+    /// The other kind is known to have records, so a caller that may not read them fails.
+    pub(super) exists: bool,
     /// The lease of the semaphore's queue, and the number of permits that it claims.
     gate: Option<Box<(Lease, u32)>>,
 }
@@ -41,12 +43,26 @@ impl Rivalry {
     pub(super) fn new(client: &LeaseClient, name: &LeaseName, role: Role) -> Option<Self> {
         let has_permits = role != Role::Internal && client.backend().facets().fenced.is_some();
         let semaphore = has_permits.then(|| Semaphore::named(name)).flatten()?;
-        Some(Rivalry { semaphore, wants_permits: role == Role::Permit, has_met: false, gate: None })
+        Some(Rivalry {
+            semaphore,
+            wants_permits: role == Role::Permit,
+            has_met: false,
+            exists: false,
+            gate: None,
+        })
     }
 
     pub(super) fn rival(&self) -> Rival {
         let name = self.semaphore.name().clone();
         if self.wants_permits { Rival::Lock(name) } else { Rival::Permits(name) }
+    }
+
+    /// Whether `name` has holders of the kind of `role`. A rival beside them has yet to find them, and will yield.
+    pub(super) async fn has_own_kind(client: &LeaseClient, name: &LeaseName, role: Role) -> bool {
+        let other = if role == Role::Permit { Role::Lock } else { Role::Permit };
+        let Some(mut of_rival) = Rivalry::new(client, name, other) else { return false };
+        let (leases, _) = of_rival.read(client).await.unwrap_or_default();
+        leases.iter().filter_map(Inspection::holder).any(|holder| role == Role::Permit || holder.is_shared)
     }
 
     /// The refusal, if the other kind is in the way. If that is still the holder of `earlier`, the refusal shows it.
@@ -56,8 +72,12 @@ impl Rivalry {
         earlier: Option<&Contention>,
     ) -> Result<Option<Contention>, BackendError> {
         let (leases, queue) = match self.read(client).await {
-            // A login may be confined to the records of its own kind. It has just been granted one, or will ask for it.
-            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Ok(None),
+            // A login may be confined to the records of its own names. That is no excuse for rejected credentials.
+            Err(error)
+                if error.kind() == ErrorKind::PermissionDenied && !error.is_outage() && !self.exists =>
+            {
+                return Ok(None);
+            }
             read => read?,
         };
         let taken = leases.iter().filter(|lease| lease.is_taken());
@@ -80,13 +100,14 @@ impl Rivalry {
 
     /// The leases of the other kind, and the semaphore's queue if the caller has to yield to it.
     async fn read(
-        &self,
+        &mut self,
         client: &LeaseClient,
     ) -> Result<(Vec<Inspection>, Option<Inspection>), BackendError> {
         if self.wants_permits {
             return Ok((client.inspect_many(std::slice::from_ref(self.semaphore.name())).await?, None));
         }
         let Some(limit) = stored_limit(client, &self.semaphore).await? else { return Ok((Vec::new(), None)) };
+        self.exists = true;
         let mut names = self.semaphore.permits(limit.span());
         // The waiters of a paused semaphore would keep the lock out until the pause ends.
         let yields = limit.capacity() > 0 && self.gate.as_ref().is_none_or(|gate| gate.0.check().is_err());
