@@ -109,19 +109,23 @@ impl Call<'_> {
         seen: &mut Seen,
         write: Write,
     ) -> Result<Option<(Meta, bool)>, BackendError> {
-        // Where it takes a request of its own, the caller may as well send that.
-        let rival = request.rival.as_ref().filter(|_| self.client.options.keys_per_read > 1);
+        let (rival, is_batched) = (request.rival.as_ref(), self.client.options.keys_per_read > 1);
         let key = |rival: &Rival| match rival {
             Rival::Lock(name) => Lease::key(name),
             Rival::Permits(_) => Values::key(&rival.stored_name()),
         };
-        let keys: Vec<String> = rival.map(key).into_iter().chain([META.to_owned()]).collect();
+        let keys: Vec<String> =
+            rival.filter(|_| is_batched).map(key).into_iter().chain([META.to_owned()]).collect();
         let (true, mut raw) = self.apply_then(seen, write, &keys).await? else { return Ok(None) };
         if raw.is_empty() {
             raw = self.read_many(keys).await?;
         }
         let meta = self.meta_from(raw.pop()).await?;
-        let is_unrivalled = match rival {
+        if let (Some(rival), false) = (rival, is_batched) {
+            // As part of this call, which would otherwise queue anew with a grant in hand. The caller's own look reports an error.
+            raw = self.read_many(vec![key(rival)]).await.unwrap_or_default();
+        }
+        let is_unrivalled = match rival.filter(|_| !raw.is_empty()) {
             None => false,
             Some(Rival::Lock(name)) => {
                 self.judge(name, raw.pop()).is_ok_and(|lock| lock.live().is_none() && lock.vanished.is_none())
