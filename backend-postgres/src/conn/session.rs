@@ -194,7 +194,7 @@ impl Session {
                 Pooler::Transaction => {
                     match &self.identity {
                         Some(identity) => identity.begin(&mut self.connection, self.is_local).await?,
-                        None => drop(self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?),
+                        None => _ = self.connection.execute(AssertSqlSafe(Arc::clone(&self.begin))).await?,
                     }
                     let rows = self.connection.fetch_all(query.persistent(false)).await?;
                     self.connection.execute("COMMIT").await?;

@@ -81,7 +81,7 @@ impl Site {
 
 #[derive(Debug)]
 enum Answer {
-    Granted(Lease),
+    Granted(Box<Lease>),
     Held,
     Delayed(Duration),
 }
@@ -90,7 +90,7 @@ enum Answer {
 async fn ask(client: &LeaseClient, text: &str, ttl: Duration) -> Answer {
     let (name, settings) = (name(text), Settings::new().ttl(ttl));
     let answer = until("an answer", TTL, async || match client.try_acquire(&name, &settings).await {
-        Ok(TryAcquire::Granted(lease)) => Some(Answer::Granted(lease)),
+        Ok(TryAcquire::Granted(lease)) => Some(Answer::Granted(Box::new(lease))),
         Ok(TryAcquire::Held(_)) => Some(Answer::Held),
         Err(error) => error.backend()?.recovers_in().map(Answer::Delayed),
     });
@@ -99,7 +99,7 @@ async fn ask(client: &LeaseClient, text: &str, ttl: Duration) -> Answer {
 
 async fn hold(client: &LeaseClient, text: &str) -> Lease {
     match ask(client, text, TTL).await {
-        Answer::Granted(lease) => lease,
+        Answer::Granted(lease) => *lease,
         other => panic!("{text}: {other:?}"),
     }
 }

@@ -1,7 +1,6 @@
 //! Repeats the steps of a command while the server is full, away or in its recovery delay.
 
-use std::cell::Cell;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use leasehold::backend::{Retry, Setback};
@@ -56,22 +55,26 @@ impl Admission<'_> {
         step: impl AsyncFn(Duration) -> Result<T, Failure>,
         pause: impl AsyncFn(Duration) -> Result<(), Failure>,
     ) -> Result<T, Failure> {
-        let (began, before) = (Cell::new(SystemClock.now()), *waited);
-        let waited = Cell::from_mut(waited);
-        let used = || before + SystemClock.now().since(began.get());
+        let before = *waited;
+        let (began, waited) = (Mutex::new(SystemClock.now()), Mutex::new(waited));
+        let used = || before + SystemClock.now().since(*locked(&began));
         // A recovery delay uses none of the wait: all hosts start together after it, and have to wait for each other.
         let delayed = async |time: Duration| {
             self.note_response();
-            waited.set(used());
+            **locked(&waited) = used();
             let paused_at = SystemClock.now();
             pause(time).await?;
-            began.set(began.get() + SystemClock.now().since(paused_at));
+            let mut began = locked(&began);
+            *began = *began + SystemClock.now().since(paused_at);
             Ok(())
         };
         let mut retry = Retry::of_connection(Duration::MAX);
         loop {
             let tried = SystemClock.now();
-            let step = async || step(waited.get()).await;
+            let step = async || {
+                let waited = **locked(&waited);
+                step(waited).await
+            };
             let result = outwait_pausing(self.reporter, Some(self.name), step, &delayed).await;
             let now = SystemClock.now();
             let left = self.wait.saturating_sub(used());
@@ -97,7 +100,7 @@ impl Admission<'_> {
                 self.reporter.say(weight, "warning", fields, line);
             }
             pause(next.since(now).min(left)).await?;
-            waited.set(used());
+            **locked(&waited) = used();
         }
     }
 
@@ -120,10 +123,14 @@ impl Admission<'_> {
 
     /// The store has refused or granted the name.
     pub(crate) fn note_response(&self) {
-        *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(SystemClock.now());
+        *locked(self.reached_at) = Some(SystemClock.now());
     }
 
     fn reached_at(&self) -> Option<BootTime> {
-        *self.reached_at.lock().unwrap_or_else(PoisonError::into_inner)
+        *locked(self.reached_at)
     }
+}
+
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
