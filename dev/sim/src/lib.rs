@@ -40,4 +40,4 @@ pub use counts::Counts;
 pub use records::StoreDefect;
 pub use recovery::simulate_recovery;
 pub use search::{Outcome, Scenario, search};
-pub use waiting::{Load, Modes, Wrap, simulate_behind, simulate_jittered, simulate_on_records};
+pub use waiting::{Load, Modes, Wrap, simulate_behind, simulate_on_records};

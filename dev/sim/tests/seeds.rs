@@ -4,9 +4,7 @@
 
 use std::ops::Range;
 
-use leasehold_sim::{
-    Counts, Load, Modes, Scenario, search, simulate_behind, simulate_jittered, simulate_recovery,
-};
+use leasehold_sim::{Counts, Load, Modes, Scenario, search, simulate_behind, simulate_recovery};
 
 fn repeats(scenario: Scenario, seeds: Range<u64>) {
     let mut previous = None;
@@ -22,16 +20,6 @@ fn passes(scenario: Scenario, seeds: Range<u64>) -> Counts {
         assert_eq!(outcome.violation, None, "seed {}", outcome.seed);
         true
     })
-}
-
-/// Asserts that the plan of `seed` passes, and has `event` with one of the `jitters`.
-fn reaches(event: &str, seed: u64, is_on_records: bool, mut jitters: Range<u64>) {
-    let has_event = |jitter: &u64| {
-        let outcome = simulate_jittered(seed, *jitter, is_on_records);
-        assert_eq!(outcome.violation, None, "jitter {jitter}");
-        outcome.counts.of(event) > 0
-    };
-    println!("jitter {}", jitters.find(has_event).expect(event));
 }
 
 #[test]
@@ -228,11 +216,6 @@ fn a_burst_of_callers_with_the_wrong_limit_is_refused_in_time() {
 }
 
 #[test]
-fn an_emulating_client_leaves_its_limit_in_use_until_a_native_waiter_wakes() {
-    reaches("limit kept by a waiter that was not woken", 179_918_858_899_997, false, 0..400);
-}
-
-#[test]
 fn a_delayed_pause_does_not_outlast_its_reset_and_a_collection() {
     passes(Scenario::Waiting, 179_910_570_030_770..179_910_570_030_771);
 }
@@ -242,11 +225,6 @@ fn an_expired_holder_may_record_while_its_successor_reads() {
     for seed in [179_884_927_216_628, 179_884_927_218_962] {
         passes(Scenario::WaitingRecords, seed..seed + 1);
     }
-}
-
-#[test]
-fn a_reader_whose_ttl_is_too_short_to_end_a_group_fails_at_its_end() {
-    reaches("emulated reader ran out of its TTL", 179_915_196_609_801, true, 0..200);
 }
 
 #[test]

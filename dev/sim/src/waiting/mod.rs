@@ -147,7 +147,7 @@ pub type Wrap = fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>;
 /// # Panics
 /// When a task panics, or the simulation itself is at fault.
 pub fn simulate_behind(seed: u64, modes: Option<Modes>, wrap: Wrap) -> Outcome {
-    simulate(seed, seed, Setup::Memory(modes, wrap))
+    simulate(seed, Setup::Memory(modes, wrap))
 }
 
 /// Runs one seed of the scenario `waiting-records`, on a store that may have a defect.
@@ -155,17 +155,7 @@ pub fn simulate_behind(seed: u64, modes: Option<Modes>, wrap: Wrap) -> Outcome {
 /// # Panics
 /// When a task panics, or the simulation itself is at fault.
 pub fn simulate_on_records(seed: u64, defect: Option<StoreDefect>) -> Outcome {
-    simulate(seed, seed, Setup::Records(defect))
-}
-
-/// Runs the plan of one seed with another `jitter` in the product. A rare event that a change of timing has moved out of its
-/// seed usually remains in some of these runs.
-///
-/// # Panics
-/// When a task panics, or the simulation itself is at fault.
-pub fn simulate_jittered(seed: u64, jitter: u64, is_on_records: bool) -> Outcome {
-    let setup = if is_on_records { Setup::Records(None) } else { Setup::Memory(None, |backend| backend) };
-    simulate(seed, jitter, setup)
+    simulate(seed, Setup::Records(defect))
 }
 
 #[derive(Clone, Copy)]
@@ -174,15 +164,15 @@ enum Setup {
     Records(Option<StoreDefect>),
 }
 
-fn simulate(seed: u64, jitter: u64, setup: Setup) -> Outcome {
-    let outcome = run(seed, jitter, setup, false);
+fn simulate(seed: u64, setup: Setup) -> Outcome {
+    let outcome = run(seed, setup, false);
     // Runs repeat, so only a run that has failed pays for a log of the store's calls.
-    if outcome.violation.is_some() { run(seed, jitter, setup, true) } else { outcome }
+    if outcome.violation.is_some() { run(seed, setup, true) } else { outcome }
 }
 
-fn run(seed: u64, jitter: u64, setup: Setup, logs_calls: bool) -> Outcome {
+fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     // The product's own jitter draws from the thread's generator.
-    fastrand::seed(jitter);
+    fastrand::seed(seed);
     drop(Counts::take());
     let mut rng = fastrand::Rng::with_seed(seed);
     let modes = if let Setup::Memory(modes, _) = setup { modes } else { None };
