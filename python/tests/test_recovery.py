@@ -3,6 +3,7 @@
 import logging
 import os
 import pickle
+import re
 import socket
 import subprocess
 import tempfile
@@ -72,13 +73,10 @@ def test_a_wait_outlasts_the_delay_and_logs_it_once(restarted_url, caplog, conne
     began = time.monotonic()
     with connect(restarted_url).lock(name, ttl=DELAY):
         assert time.monotonic() - began > DELAY / 2
-    [record] = [
-        record
-        for record in caplog.records
-        if record.getMessage().startswith("recovery delay") and name in record.getMessage()
-    ]
+    # An earlier test's longer delay can be logged late.
+    short = re.compile(r"recovery delay .*remaining_ms=\d{1,4}\b")
+    [record] = [record for record in caplog.records if short.match(record.getMessage())]
     assert (record.name, record.levelno) == ("leasehold_lock", logging.WARNING)
-    assert "remaining_ms=" in record.getMessage()
 
 
 def test_an_outage_has_no_time_to_recover(closed_port, connect, name):
