@@ -36,6 +36,7 @@ impl Admission<'_> {
     }
 
     /// Repeats `step` with backoff while waiting can help. `waited` is the part of the wait that such tries have used.
+    #[allow(clippy::future_not_send)] // Send whenever its arguments are
     pub(crate) async fn repeat<T>(
         &self,
         waited: &mut Duration,
@@ -49,6 +50,7 @@ impl Admission<'_> {
     }
 
     /// As [`Admission::repeat`], with the caller's way to `pause`.
+    #[allow(clippy::future_not_send)] // Send whenever its arguments are
     pub(crate) async fn repeat_pausing<T>(
         &self,
         waited: &mut Duration,

@@ -9,6 +9,7 @@ use crate::output::exit::Failure;
 
 impl Wrapper<'_> {
     /// Repeats `step` with backoff while waiting can help. `waited` is the part of `--wait` that such tries have used.
+    #[allow(clippy::future_not_send)] // Send whenever its arguments are
     pub(super) async fn when_admitted<T>(
         &self,
         waited: &mut Duration,
