@@ -133,7 +133,9 @@ async fn no_error_of_a_call_repeats_the_password() {
             let hostile = Hostile::start(SERVER.addr());
             let mut config = login(hostile.addr, format!("/calling-{}", hostile.addr.port()));
             config.op_timeout = Duration::from_millis(200);
-            let backend = ZkBackend::connect(config, context).await.expect("healthy so far");
+            // On a busy machine, even the honest server can miss that timeout.
+            let connect = async || ZkBackend::connect(config.clone(), context.clone()).await.ok();
+            let (backend, _) = until("it connects", Duration::from_secs(20), connect).await;
             let mut errors = Vec::new();
             for call in 0..CALLS {
                 hostile.answer(form, honest);

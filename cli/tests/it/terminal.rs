@@ -126,7 +126,9 @@ fn a_script_that_survives_an_interrupt_keeps_its_later_work() {
 #[test]
 fn an_interrupt_reaches_the_command_once_and_ends_nothing_else() {
     let terminal = Terminal::new();
-    terminal.type_in(&format!("$L run --ttl 2s j -- sh -c \"{}\"\n", counting("INT").replace('$', "\\$")));
+    terminal.type_in(&format!("$L run -v --ttl 2s j -- sh -c \"{}\"\n", counting("INT").replace('$', "\\$")));
+    // Until the wrapper knows that, it forwards the signal, which a starting command may have missed.
+    terminal.wait_for("the command runs as process");
     terminal.pid("pid");
     terminal.type_in("\u{3}");
     terminal.bench.written("got");

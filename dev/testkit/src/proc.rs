@@ -87,9 +87,12 @@ impl Proc {
         &self.mark
     }
 
-    /// Everything of it that still runs or is frozen, the program among it.
+    /// Everything of it that still runs or is frozen, the program among it, oldest first.
     pub fn living(&self) -> Vec<Stat> {
-        processes_marked(MARK, &self.mark)
+        let mut living = processes_marked(MARK, &self.mark);
+        // Process IDs wrap around, and several processes can start within one tick.
+        living.sort_by_key(|stat| (stat.started_ticks, stat.pid < self.pid(), stat.pid));
+        living
     }
 
     /// Sends a signal to the program alone.
