@@ -13,12 +13,18 @@ pub(crate) struct Redis {
     server: RedisServer,
     /// Nothing listens there, so a replica of it keeps its data.
     absent_primary: Port,
+    /// The end of the incident is a promotion. The tests in `long/recovery.rs` cover the delay that follows one.
+    is_promoted: bool,
 }
 
 impl Server for Redis {
-    fn start(_: Kind) -> Self {
+    fn start(kind: Kind) -> Self {
         let options = RedisOptions::new().password("admin").user("app", "secret", "~* &* +@all");
-        Redis { server: options.start().expect("a server"), absent_primary: Port::pick().expect("a port") }
+        Redis {
+            server: options.start().expect("a server"),
+            absent_primary: Port::pick().expect("a port"),
+            is_promoted: kind == Kind::ReadOnly,
+        }
     }
 
     fn addr(&self) -> SocketAddr {
@@ -26,7 +32,8 @@ impl Server for Redis {
     }
 
     fn configure(&self, program: &mut Command, host: &str, port: u16) {
-        program.env("LEASEHOLD_STORE", format!("redis://app:secret@{host}:{port}"));
+        let query = if self.is_promoted { "?recovery_delay=0" } else { "" };
+        program.env("LEASEHOLD_STORE", format!("redis://app:secret@{host}:{port}{query}"));
     }
 
     fn set_read_only(&self, is_on: bool) {
