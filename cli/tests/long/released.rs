@@ -28,7 +28,7 @@ use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
 use leasehold_testkit::mongodb::MongoServer;
 use leasehold_testkit::mysql::MysqlServer;
 use leasehold_testkit::postgres::PostgresServer;
-use leasehold_testkit::redis::RedisServer;
+use leasehold_testkit::redis::{RedisOptions, RedisServer};
 use leasehold_testkit::zk::ZkServer;
 use leasehold_testkit::{Proc, Scratch, boot_now, eventually};
 use serde_json::Value;
@@ -54,7 +54,8 @@ fn sqlite() {
 #[test]
 #[ignore = "needs the released binaries: `cargo xtask test released`"]
 fn redis() {
-    let server = RedisServer::plain().expect("a server");
+    // It saves snapshots, as a stock server does. Otherwise a raised epoch would require `min_epoch`.
+    let server = RedisOptions::new().config("save", "3600 1").start().expect("a server");
     check(&server.url());
 }
 

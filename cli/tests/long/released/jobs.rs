@@ -118,11 +118,19 @@ impl Job<'_> {
             runner.wait_for_waiters(name, 1);
             waiter
         });
-        let views = viewers.map(|viewer| {
-            let [inspect, list] =
-                ["inspect", "list"].map(|command| viewer.json(&[command, name, "-o", "json"]));
-            (viewer, json!({ "job": said, "inspect": inspect, "list": list }))
-        });
+        let look = || {
+            viewers.map(|viewer| {
+                let [inspect, list] =
+                    ["inspect", "list"].map(|command| viewer.json(&[command, name, "-o", "json"]));
+                (viewer, json!({ "job": said, "inspect": inspect, "list": list }))
+            })
+        };
+        let mut views = look();
+        // A waiter writes its note after a while, which can be between two views.
+        let is_noted = |seen: &Value| !seen["inspect"]["waiters"][0]["label"].is_null();
+        if views.iter().any(|(_, seen)| is_noted(seen) != is_noted(&views[0].1)) {
+            views = look();
+        }
         let mut runs = json!({ "run": events(&holder.end()), "waiter": waiter.map(|it| events(&it.end())) });
         let is_periodic = self.flags.iter().any(|flag| flag.starts_with("--once-"));
         if is_periodic {
