@@ -285,6 +285,13 @@ fn a_server_that_forgets_gives_no_name_a_second_holder() {
 }
 
 #[test]
+fn a_client_that_has_missed_a_failover_starts_no_delay() {
+    for seed in [982, 1065, 1099, 1382] {
+        passes(Scenario::Recovery, seed..seed + 1);
+    }
+}
+
+#[test]
 fn holders_overlap_without_the_recovery_delay() {
     let mut violations = (0..30).filter_map(|seed| simulate_recovery(seed, false).violation);
     assert!(violations.any(|violation| violation.starts_with("exclusion")));

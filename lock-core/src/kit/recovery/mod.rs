@@ -53,7 +53,7 @@ struct Recovering {
     shards: Mutex<HashMap<u32, Shard>>,
 }
 
-type Judging = BoxFuture<'static, Result<Arc<Verdict>, BackendError>>;
+type Judging = BoxFuture<'static, Result<Option<Arc<Verdict>>, BackendError>>;
 
 #[derive(Default)]
 struct Shard {
@@ -111,13 +111,14 @@ fn unless_refused<T: Default>(result: Result<T, BackendError>) -> Result<T, Back
     result.or_else(|error| if error.is_outage() { Err(error.for_unsent_call()) } else { Ok(T::default()) })
 }
 
-/// Reads the note of `server`, and brings it up to date.
+/// Reads the note of `server`, which had `name`, and brings it up to date. Returns `None` if another server has answered.
 async fn judge(
     store: &dyn Forgetful,
     context: &BackendContext,
+    name: &LeaseName,
     server: Arc<Incarnation>,
     known: Option<&Note>,
-) -> Result<Arc<Verdict>, BackendError> {
+) -> Result<Option<Arc<Verdict>>, BackendError> {
     let revise = |stored: Option<&[u8]>| {
         let stored = Note::decode(stored);
         let note = Note::of(&server, stored.as_ref(), known);
@@ -130,6 +131,10 @@ async fn judge(
         _ => {
             let stored = unless_refused(store.recall(&server).await)?;
             context.restart_timeouts(context.now());
+            // A successor's note would look like one more event, and replacing it would start the delay again.
+            if store.incarnation(name).is_some_and(|now| !is_same(&now, &server)) {
+                return Ok(None);
+            }
             revise(stored.as_deref())
         }
     };
@@ -137,7 +142,7 @@ async fn judge(
         unless_refused(store.remember(&server, &note.encode()).await)?;
         context.restart_timeouts(context.now());
     }
-    Ok(Arc::new(Verdict { age: note.age(&server), note, server, survivors: Mutex::default() }))
+    Ok(Some(Arc::new(Verdict { age: note.age(&server), note, server, survivors: Mutex::default() })))
 }
 
 impl Incarnation {
@@ -211,7 +216,7 @@ impl Recovering {
                 };
                 let under_way = shard.judging.as_ref().filter(|(judged, _)| is_same(judged, &server));
                 let judging = under_way.and_then(|(_, judging)| judging.upgrade()).unwrap_or_else(|| {
-                    let judging = self.judging(Arc::clone(&server), known.clone()).shared();
+                    let judging = self.judging(name.clone(), Arc::clone(&server), known.clone()).shared();
                     shard.judging = judging.downgrade().map(|weak| (Arc::clone(&server), weak));
                     judging
                 });
@@ -220,18 +225,20 @@ impl Recovering {
             let verdict = judging.await?;
             // The next round checks that the server has not changed meanwhile.
             let mut shards = self.shards.locked();
-            let current = &mut shards.entry(server.shard).or_default().verdict;
-            if current.as_ref().map(Arc::as_ptr) == known.as_ref().map(Arc::as_ptr) {
-                *current = Some(verdict);
+            let shard = shards.entry(server.shard).or_default();
+            if verdict.is_none() {
+                shard.judging = None;
+            } else if shard.verdict.as_ref().map(Arc::as_ptr) == known.as_ref().map(Arc::as_ptr) {
+                shard.verdict = verdict;
             }
         }
     }
 
-    fn judging(&self, server: Arc<Incarnation>, known: Option<Arc<Verdict>>) -> Judging {
+    fn judging(&self, name: LeaseName, server: Arc<Incarnation>, known: Option<Arc<Verdict>>) -> Judging {
         let (store, context) = (Arc::clone(&self.store), self.context.clone());
         Box::pin(async move {
             let Some(store) = store.facets().forgetful else { unreachable!("it has shown an incarnation") };
-            judge(store, &context, server, known.as_ref().map(|known| &known.note)).await
+            judge(store, &context, &name, server, known.as_ref().map(|known| &known.note)).await
         })
     }
 
