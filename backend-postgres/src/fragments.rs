@@ -65,11 +65,11 @@ const FRAGMENTS: &[(&str, &str)] = &[
         "(SELECT count(*) < $5 OR bool_or(right(e, 8) = {ticket}) FROM unnest(l.queue) AS e \
          WHERE substr(e, 11, 3) = '000' AND (substr(e, 14, 1) = 'r') = ($4 = 'r') AND {is_live e})",
     ),
-    // `$4` is the request's token floor. Each subquery stands once, because the server sets up even those that it skips.
+    // `$4` is the request's token floor.
     (
         "{admits_reader l}",
-        "(l.format = 1 AND CASE WHEN {writer_ahead l} IS NULL OR (l.expires_at > clock_timestamp() AND {is_reader l}) \
-         THEN CASE WHEN l.expires_at <= clock_timestamp() THEN true ELSE {can_be_joined l} AND l.token > $4 END ELSE false END)",
+        "(l.format = 1 AND CASE WHEN l.expires_at <= clock_timestamp() THEN {writer_ahead l} IS NULL \
+         ELSE {can_be_joined l} AND l.token > $4 AND ({writer_ahead l} IS NULL OR {is_reader l}) END)",
     ),
     // A group whose readers have all expired may still be kept for one that was forced out.
     (
