@@ -19,7 +19,6 @@
 //! # }
 //! ```
 
-mod batch;
 mod config;
 mod descriptor;
 mod error;

@@ -10,7 +10,6 @@ use crate::Gate;
 use crate::endurance::{NoControl, ServerControl};
 use crate::lossy_server::{NO_LOSSY_SERVER, StartLossyServer};
 use crate::replica_set::{NO_REPLICA_SET, StartReplicaSet};
-use crate::trouble::{NO_TROUBLED_SERVER, StartTroubledServer, Trouble};
 
 pub(crate) const CASES_AT_ONCE: usize = 8;
 pub(crate) const NOT_ISOLATED: &str = "the harness provides none (`Harness::isolated`)";
@@ -129,17 +128,6 @@ pub trait Harness: Send + Sync + 'static {
         Err(NO_LOSSY_SERVER)
     }
 
-    /// A server that a `trouble/` case may put into `trouble`. Without one, that case is ignored.
-    ///
-    /// The suite also calls this only to see whether it is supported, so start nothing outside the future.
-    ///
-    /// # Errors
-    /// Why there is no such server, for the report.
-    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
-        let _ = trouble;
-        Err(NO_TROUBLED_SERVER)
-    }
-
     /// Whether the test runs the [endurance group](crate::endurance) instead of the ordinary cases, as it does with the
     /// argument `--endurance`.
     fn runs_endurance(&self) -> bool {
@@ -174,7 +162,7 @@ pub trait OverTcp: Send + Sync {
     }
 
     /// Whether each call that changes state is a single request, which may be applied even if its response is
-    /// lost. If not, the suite makes sure that it has also broken a call after its first request.
+    /// lost. If a call is a sequence of requests, it takes effect with the last one.
     fn calls_are_one_request(&self) -> bool {
         true
     }
@@ -266,12 +254,6 @@ pub enum Fault {
     Durable,
     #[doc(hidden)]
     LostWrites,
-    #[doc(hidden)]
-    NewCredentials,
-    #[doc(hidden)]
-    Throttled,
-    #[doc(hidden)]
-    UnknownError,
 }
 
 /// Injects faults into a store.

@@ -292,7 +292,7 @@ impl Registry {
 
     fn unknown(&self, url: &StoreUrl) -> ConnectError {
         let scheme = url.scheme();
-        if let Some(advice) = pasted::advice(scheme, url.params()) {
+        if let Some(advice) = pasted::advice(scheme) {
             return UrlError::Shape(advice).into();
         }
         if let Some(feature) = stores::feature_of(scheme) {

@@ -1,6 +1,5 @@
 //! Setup mistakes, privileges, TLS and `doctor`, on real servers.
 
-mod combined;
 mod growth;
 mod recovery;
 

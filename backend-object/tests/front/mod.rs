@@ -1,30 +1,19 @@
-//! An HTTP relay in front of an object store that can deny, throttle or fail every request, as a gateway does.
+//! An HTTP relay in front of an object store that can deny or throttle every request, as a gateway does.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use leasehold_conformance::Trouble;
 use leasehold_conformance::endurance::{Condition, Misconduct};
 use parking_lot::Mutex;
 
 /// Longer than a client's own pauses between its first retries.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
-/// How the relay answers in place of the server.
-#[derive(Clone, Copy)]
-enum Refusal {
-    Denial,
-    Throttling,
-    UnknownError,
-}
-
 #[derive(Default)]
 struct State {
-    refusal: Option<Refusal>,
-    /// Requests that lack this text are denied.
-    required: String,
+    condition: Option<Condition>,
     seen: Misconduct,
 }
 
@@ -49,24 +38,11 @@ impl Front {
 
     /// Answers every request with 429 for [`Condition::Throttling`], and otherwise with 403.
     pub(crate) fn begin(&self, condition: Condition) {
-        let refusal = if condition == Condition::Throttling { Refusal::Throttling } else { Refusal::Denial };
-        *self.state.lock() = State { refusal: Some(refusal), ..State::default() };
-    }
-
-    /// For new credentials, it denies requests that lack `credential`, also after [`Front::end`].
-    pub(crate) fn begin_trouble(&self, trouble: Trouble, credential: &str) {
-        let mut state = self.state.lock();
-        match trouble {
-            Trouble::NewCredentials => credential.clone_into(&mut state.required),
-            Trouble::Throttling => state.refusal = Some(Refusal::Throttling),
-            _ => state.refusal = Some(Refusal::UnknownError),
-        }
+        *self.state.lock() = State { condition: Some(condition), seen: Misconduct::default() };
     }
 
     pub(crate) fn end(&self) -> Misconduct {
-        let mut state = self.state.lock();
-        state.refusal = None;
-        std::mem::take(&mut state.seen)
+        std::mem::take(&mut *self.state.lock()).seen
     }
 }
 
@@ -91,23 +67,21 @@ fn pass_requests(mut client: &TcpStream, mut server: &TcpStream, state: &Mutex<S
     let (mut requests, mut quiet_until) = (BufReader::new(client), Instant::now());
     loop {
         let request = read_request(&mut requests)?;
-        let refusal = {
+        let condition = {
             let mut state = state.lock();
             state.seen.early_requests += u64::from(Instant::now() < quiet_until);
-            let is_denied = !String::from_utf8_lossy(&request).contains(&state.required);
-            state.refusal.or(is_denied.then_some(Refusal::Denial))
+            state.condition
         };
-        let head = match refusal {
+        let head = match condition {
             None => {
                 server.write_all(&request)?;
                 continue;
             }
-            Some(Refusal::Throttling) => {
+            Some(Condition::Throttling) => {
                 quiet_until = Instant::now() + RETRY_AFTER;
                 format!("429 Too Many Requests\r\nretry-after: {}", RETRY_AFTER.as_secs())
             }
-            Some(Refusal::Denial) => "403 Forbidden".to_owned(),
-            Some(Refusal::UnknownError) => "424 Failed Dependency".to_owned(),
+            Some(_) => "403 Forbidden".to_owned(),
         };
         client.write_all(format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n").as_bytes())?;
     }
