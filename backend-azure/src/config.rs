@@ -12,6 +12,8 @@ use leasehold_record::Options;
 pub(crate) const PARAMS: Params = Params::new("az", AzureConfig::PARAMS);
 /// What the host names of Azure's public cloud end with.
 pub(crate) const PUBLIC_SUFFIX: &str = "core.windows.net";
+/// Azure's `Date` has whole seconds, and is up to another second behind the server's clock.
+pub(crate) const CLOCK_RESOLUTION: Duration = Duration::from_secs(2);
 
 /// What requests are authorised with. The token of an identity is fetched again before it expires.
 #[derive(Clone, Debug)]
@@ -145,7 +147,7 @@ impl AzureConfig {
     pub(crate) fn options(&self) -> Options {
         let mut options = settings::options(PARAMS.store());
         options.prepares_on_connect = true;
-        options.clock_skew = self.skew;
+        (options.clock_resolution, options.clock_skew) = (CLOCK_RESOLUTION, self.skew);
         options.poll_interval = self.poll_interval;
         options.connections = self.connections;
         (options.connect_timeout, options.op_timeout) = (self.connect_timeout, self.op_timeout);
@@ -162,7 +164,7 @@ impl AzureConfig {
                 "https://HOST or http://HOST:PORT/ACCOUNT, without a login or a query",
             ))?;
         let (path, host) = (url.path().trim_end_matches('/'), url.host_str().unwrap_or_default());
-        if path.ends_with("-secondary") || host.contains("-secondary.blob.") {
+        if host.split('.').take(1).chain([path]).any(|account| account.ends_with("-secondary")) {
             return Err(PARAMS.place("a secondary endpoint lags behind: remove -secondary from the endpoint"));
         }
         // The leases would be in another container than the URL names, unseen by clients without this mistake.

@@ -1,6 +1,7 @@
 //! Requests for blobs, over one connection. object_store only authorises them, because its client cannot delete conditionally.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use http::Method;
 use leasehold_backend_common::ConfigError;
@@ -14,7 +15,7 @@ use leasehold_object::transport::{Reply, Transport, tls_for};
 use leasehold_record::{Listing, StoreError, Written, async_trait};
 use object_store::azure::{AzureAuthorizer, AzureCredential};
 
-use crate::config::{AzureConfig, PARAMS};
+use crate::config::{AzureConfig, CLOCK_RESOLUTION, PARAMS};
 use crate::error::{Action, is_absent, is_conflict, of_reply};
 use crate::{credentials, listing};
 
@@ -125,13 +126,22 @@ impl Container {
         let reply = self.send(Method::PUT, &path, &[], Vec::new()).await?;
         match (reply.status.as_u16(), reply.code.as_str()) {
             (201, _) | (409, "ContainerAlreadyExists") => Ok(()),
-            (403, _) => {
-                let message = format!(
-                    "the container does not exist, and this client may not create it ({reply}): create it, or correct the URL"
-                );
-                Err(StoreError::refused(ErrorKind::PermissionDenied, message))
-            }
+            (403, _) => Err(may_not_create(&reply.to_string())),
             _ => Err(of_reply(&reply, Action::Write)),
+        }
+    }
+
+    /// Fails if the container is missing and the credentials show that they cannot create it. An identity's do not.
+    pub(crate) async fn check_obtainable(&self) -> Result<(), StoreError> {
+        if self.exists().await? {
+            return Ok(());
+        }
+        match &*credentials::current(&self.shared.signer).await? {
+            // A signature for the whole account has no `sr`.
+            AzureCredential::SASToken(pairs) if pairs.iter().any(|(name, _)| name == "sr") => {
+                Err(may_not_create("its signature is not for the whole account"))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -141,10 +151,21 @@ impl Container {
     }
 }
 
+fn may_not_create(why: &str) -> StoreError {
+    let message = format!(
+        "the container does not exist, and this client may not create it ({why}): create it, or correct the URL"
+    );
+    StoreError::refused(ErrorKind::PermissionDenied, message)
+}
+
 #[async_trait]
 impl Bucket for Container {
     fn prefix(&self) -> &str {
         &self.shared.config.prefix
+    }
+
+    fn clock_resolution(&self) -> Duration {
+        CLOCK_RESOLUTION
     }
 
     async fn get(&self, blob: &str) -> Result<(Found, Reply), StoreError> {

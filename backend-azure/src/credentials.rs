@@ -1,16 +1,14 @@
 //! Where the credentials come from. Left to itself, object_store falls back to the metadata address, so it is told which source
 //! to use.
 
-use std::fmt;
 use std::sync::Arc;
 
-use leasehold_backend_common::{ConfigError, Secret};
+use leasehold_backend_common::ConfigError;
 use leasehold_core::{BackendContext, ErrorKind};
 use leasehold_object::settings::{check_printable, http_url, is_word};
 use leasehold_object::signer::Signer;
 use leasehold_object::transport::{Transport, no_retries, tls_for};
-use leasehold_record::{StoreError, async_trait};
-use object_store::CredentialProvider;
+use leasehold_record::StoreError;
 use object_store::azure::{
     AzureAccessKey, AzureCredential, MicrosoftAzureBuilder, authority_hosts, split_sas,
 };
@@ -18,6 +16,7 @@ use url::{Host, Url};
 
 use crate::config::{Application, AzureConfig, Credentials, PARAMS};
 use crate::connection_string::ConnectionString;
+use crate::error::denies_token;
 
 /// Far more than a signature has, and far less than a URL may.
 const SAS_BYTES_MAX: usize = 4096;
@@ -33,9 +32,9 @@ pub(crate) fn signer(
     ))?;
     let (builder, mut headers) = (MicrosoftAzureBuilder::new(), http::HeaderMap::new());
     let (url, builder) = match credentials {
-        Credentials::Key(secret) => return Stored::signer(secret, key, context),
-        Credentials::Sas(secret) => return Stored::signer(secret, sas, context),
-        Credentials::ConnectionString(secret) => return Stored::signer(secret, of_string, context),
+        Credentials::Key(secret) => return Signer::stored(secret, key, context),
+        Credentials::Sas(secret) => return Signer::stored(secret, sas, context),
+        Credentials::ConnectionString(secret) => return Signer::stored(secret, of_string, context),
         Credentials::ManagedIdentity { endpoint, client_id, header } => {
             let why = "the managed identity's endpoint is no HTTP URL: correct IDENTITY_ENDPOINT";
             let url = String::from(http_url(endpoint).ok_or(PARAMS.contradiction(why))?);
@@ -81,7 +80,8 @@ pub(crate) fn signer(
 pub(crate) async fn current(signer: &Signer<AzureCredential>) -> Result<Arc<AzureCredential>, StoreError> {
     let advice = "check that the service is reachable, and that the identity exists and its login is valid";
     let fetched = signer.provider.get_credential().await;
-    let credential = fetched.map_err(|_| signer.failure(|reply| reply.status == 429, advice))?;
+    let credential =
+        fetched.map_err(|_| signer.failure(|reply| reply.status == 429, denies_token, advice))?;
     match &*credential {
         AzureCredential::BearerToken(token) if check_printable(&PARAMS, token.as_bytes()).is_err() => {
             let message = "the credentials service gave a token that is not printable: check its address";
@@ -118,8 +118,6 @@ fn is_private(url: &Url) -> bool {
         })
 }
 
-type Parse = fn(&str) -> Result<AzureCredential, ConfigError>;
-
 fn key(text: &str) -> Result<AzureCredential, ConfigError> {
     let key = AzureAccessKey::try_new(text.trim()).ok().filter(|_| !text.trim().is_empty());
     let why = "the account key is not base64: copy it again, or add credentials=sas if it is a shared access signature";
@@ -137,38 +135,4 @@ fn sas(text: &str) -> Result<AzureCredential, ConfigError> {
 fn of_string(text: &str) -> Result<AzureCredential, ConfigError> {
     let string = ConnectionString::parse(text).map_err(|why| PARAMS.contradiction(why))?;
     if string.is_sas { sas(string.secret.expose()) } else { key(string.secret.expose()) }
-}
-
-/// A key or a signature, which is read again if it came from a file.
-struct Stored {
-    secret: Secret,
-    parse: Parse,
-    /// Stands in while the file is malformed.
-    first: Arc<AzureCredential>,
-}
-
-impl Stored {
-    fn signer(
-        secret: &Secret,
-        parse: Parse,
-        context: &BackendContext,
-    ) -> Result<Signer<AzureCredential>, ConfigError> {
-        let stored = Stored { secret: secret.clone(), parse, first: Arc::new(parse(secret.expose())?) };
-        Ok(Signer::renewed(Arc::new(stored), None, context))
-    }
-}
-
-impl fmt::Debug for Stored {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Stored").finish_non_exhaustive()
-    }
-}
-
-#[async_trait]
-impl CredentialProvider for Stored {
-    type Credential = AzureCredential;
-
-    async fn get_credential(&self) -> object_store::Result<Arc<AzureCredential>> {
-        Ok((self.parse)(self.secret.current().expose()).map_or_else(|_| Arc::clone(&self.first), Arc::new))
-    }
 }

@@ -13,6 +13,39 @@ pub(crate) enum Action {
     List,
 }
 
+/// The codes of a request that this account, container or blob never accepts.
+const MISCONFIGURED: &[&str] = &[
+    "BlobOperationNotSupported",
+    "BlobTypeNotSupported",
+    "BlobUsesCustomerSpecifiedEncryption",
+    "ConditionHeadersNotSupported",
+    "ContainerDisabled",
+    "FeatureVersionMismatch",
+    "InvalidBlobType",
+    "InvalidHeaderValue",
+    "InvalidHttpVerb",
+    "InvalidInput",
+    "InvalidOperation",
+    "InvalidQueryParameterValue",
+    "InvalidResourceName",
+    "InvalidUri",
+    "MissingRequiredHeader",
+    "MissingRequiredQueryParameter",
+    "OutOfRangeInput",
+    "OutOfRangeQueryParameterValue",
+    "RequestUrlFailedToParse",
+    "ResourceNotFound",
+    "ResourceTypeMismatch",
+    "UnsupportedHeader",
+    "UnsupportedHttpVerb",
+    "UnsupportedQueryParameter",
+];
+
+/// Whether a token service rejects the identity. A virtual machine's answers 404 or 410 while it is being updated.
+pub(crate) fn denies_token(reply: &Reply) -> bool {
+    matches!(reply.status.as_u16(), 400 | 401 | 403) && !reply.text().contains("temporarily_unavailable")
+}
+
 /// A missing container and a proxy without a route answer 404 too, and must not make a name look free.
 pub(crate) fn is_absent(reply: &Reply) -> bool {
     reply.status == 404 && matches!(reply.code.as_str(), "BlobNotFound" | "SoftDeletedBlobNotFound")
@@ -74,10 +107,10 @@ pub(crate) fn of_reply(reply: &Reply, action: Action) -> StoreError {
             "the record is archived: rehydrate it, and exclude the prefix from lifecycle rules",
         ),
         (413, _) => (ConfigInvalid, "the record is too large: write smaller values"),
-        (400 | 404 | 405 | 409 | 412, code) if !code.is_empty() => {
+        (400..=499, code) if MISCONFIGURED.contains(&code) => {
             (ConfigInvalid, "check the URL's parameters and the account's settings")
         }
-        (300..=399 | 400 | 404 | 405, _) => (
+        (300..=399, _) | (400 | 404 | 405, "") => (
             ConfigInvalid,
             "check the account, and that endpoint is its blob service, and if it needs https://",
         ),
@@ -85,6 +118,14 @@ pub(crate) fn of_reply(reply: &Reply, action: Action) -> StoreError {
             return StoreError::unknown(
                 Unsupported,
                 "the response was not understood: check that endpoint is a blob service",
+            );
+        }
+        (400..=499, _) => {
+            return StoreError::unknown(
+                Unavailable,
+                format!(
+                    "the server answered {reply}; if that persists, check the URL's parameters and the account's settings"
+                ),
             );
         }
         // A write can be applied although the server or a proxy reports a failure.

@@ -57,7 +57,7 @@ impl RecordStore for Blobs {
 
     async fn free_connections(&mut self) -> Result<Option<u64>, StoreError> {
         // A client that only reads takes a success for proof that nothing but the container is missing.
-        self.container.exists().await.map(|_| None)
+        self.container.check_obtainable().await.map(|()| None)
     }
 
     fn is_connected(&self) -> bool {

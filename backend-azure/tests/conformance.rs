@@ -11,11 +11,13 @@ use std::time::Duration;
 use front::Front;
 use leasehold_azure::{AzureConfig, Credentials, Secret};
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl, Sizes};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, OverTcp, StartTroubledServer, Trouble, TroubledServer, main as suite,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_testkit::azurite::{ACCOUNT, AzuriteServer, CONTAINER, KEY};
 use leasehold_testkit::proxy::{Framing, Proxy};
-use leasehold_testkit::{Deployments, Tier};
+use leasehold_testkit::{Deployments, PasswordFile, Tier};
 
 static SERVER: LazyLock<AzuriteServer> = LazyLock::new(|| {
     AzuriteServer::start().unwrap_or_else(|error| panic!("cannot start the server: {error}"))
@@ -60,6 +62,14 @@ impl Harness for Azure {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        Ok(Box::pin(async move {
+            let front = Front::start(SERVER.addr()).map_err(|error| error.to_string())?;
+            let signature = PasswordFile::new(&format!("{}&generation=", SERVER.sas(CONTAINER, "rwdl")));
+            Ok(Box::new(Troubled { front, signature, trouble }) as Box<dyn TroubledServer>)
+        }))
     }
 
     fn control(&self) -> &dyn ServerControl {
@@ -142,5 +152,46 @@ impl ServerControl for Azure {
     async fn end(&self, _: Condition) -> Result<Misconduct, String> {
         GATE.accept();
         Ok(FRONT.end())
+    }
+}
+
+/// A gateway of its own. Azurite cannot revoke a signature, so the gateway asks for a parameter that changes.
+struct Troubled {
+    front: Front,
+    signature: PasswordFile,
+    trouble: Trouble,
+}
+
+#[async_trait]
+impl OverTcp for Troubled {
+    fn server(&self) -> SocketAddr {
+        self.front.addr
+    }
+
+    async fn connect_at(
+        &self,
+        context: BackendContext,
+        addr: SocketAddr,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let (endpoint, file) = (format!("http://{addr}/{ACCOUNT}"), self.signature.path());
+        let params = [("endpoint", &*endpoint), ("credentials", "sas"), ("password_file", &file)];
+        let (hosts, login) = ([(CONTAINER.to_owned(), None)], Some((ACCOUNT.to_owned(), None)));
+        let config = AzureConfig::from_params_and_env(&hosts, "trouble", login, params, |_| None)?;
+        Ok(Arc::new(leasehold_azure::connect(config, context).await?))
+    }
+}
+
+#[async_trait]
+impl TroubledServer for Troubled {
+    async fn begin(&self) -> Result<(), String> {
+        let signature = self.signature.rotate();
+        self.front.begin_trouble(self.trouble, signature.rsplit('&').next().unwrap_or_default());
+        Ok(())
+    }
+
+    async fn end(&self) -> Result<(), String> {
+        self.signature.publish();
+        self.front.end();
+        Ok(())
     }
 }

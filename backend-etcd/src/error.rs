@@ -140,7 +140,7 @@ pub(crate) fn native(op: &'static str, does: Does, error: etcd_client::Error) ->
             let message = "an endpoint or a TLS setting of the store is invalid".to_owned();
             (ErrorKind::ConfigInvalid, Effect::None, message)
         }
-        _ => (ErrorKind::Other, does.unanswered(), "the etcd client failed".to_owned()),
+        _ => (ErrorKind::Unavailable, does.unanswered(), "the etcd client failed".to_owned()),
     };
     let error = BackendError::new(kind, effect, SCHEME, op, message).with_source(error);
     Failure::Error(if is_refused_connection { error.with_refused_connection() } else { error })
@@ -261,7 +261,8 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
         ),
         RESOURCE_EXHAUSTED => (ErrorKind::Unavailable, refused, format!("the server is overloaded ({said})")),
         INVALID_ARGUMENT if words.contains("too many operations") => (ErrorKind::ConfigInvalid, refused, TOO_MANY_OPS.to_owned()),
-        INVALID_ARGUMENT => (ErrorKind::Other, refused, format!("the server refuses the request ({said})")),
+        // etcd also has this code for what passes, such as a change of its users during the call.
+        INVALID_ARGUMENT => (ErrorKind::Unavailable, refused, format!("the server refuses the request ({said})")),
         UNAVAILABLE if words.contains("tcp connect error") || words.contains("dns error") => {
             // why: there was no connection to send it on.
             (ErrorKind::Unavailable, Effect::None, "no endpoint could be reached: is etcd running, and is its address right?".to_owned())
@@ -375,6 +376,9 @@ mod tests {
             (8, "etcdserver: mvcc: database space exceeded", Unavailable, Effect::None, "NOSPACE"),
             (8, "etcdserver: too many requests", Unavailable, Effect::None, "overloaded"),
             (3, "etcdserver: too many operations in txn request", ConfigInvalid, Effect::None, "max-txn-ops"),
+            (3, "etcdserver: revision of auth store is old", Unavailable, Effect::None, "auth store"),
+            (3, "something new", Unavailable, Effect::Unknown, "something new"),
+            (10, "something new", Unavailable, Effect::Unknown, "something new"),
             (14, "tcp connect error: Connection refused", Unavailable, Effect::None, "running"),
             (14, "dns error: failed to lookup address information", Unavailable, Effect::None, "address"),
             (14, "etcdserver: no leader", Unavailable, Effect::Unknown, "start those"),

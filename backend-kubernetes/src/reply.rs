@@ -85,7 +85,7 @@ impl Reply {
                     self.retry_after,
                 );
             }
-            300..=407 | 409..=498 => {
+            300..=400 | 404..=407 | 415 => {
                 (ErrorKind::ConfigInvalid, "check that the kubeconfig names a Kubernetes API server")
             }
             _ => {

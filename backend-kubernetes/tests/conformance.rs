@@ -1,6 +1,8 @@
 //! The conformance suite on a real API server.
 
 mod support;
+#[path = "harness/troubled.rs"]
+mod troubled;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -8,7 +10,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, OverTcp, StartTroubledServer, Trouble, TroubledServer, main as suite,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_kubernetes::object_name;
 use leasehold_testkit::kubernetes::{ADMIN_TOKEN, USER};
@@ -62,6 +66,15 @@ impl Harness for Kubernetes {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        if self.has_queue {
+            return Err("the deployment without a queue runs this case");
+        }
+        Ok(Box::pin(async move {
+            Ok(Box::new(troubled::Troubled::start(trouble).await?) as Box<dyn TroubledServer>)
+        }))
     }
 
     fn control(&self) -> &dyn ServerControl {

@@ -6,10 +6,11 @@ use std::time::{Duration, SystemTime};
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{Durability, ErrorKind, Finding};
 use leasehold_record::{
-    Body, Guarantees, Reading, RecordStore, Replacement, StoreError, Written, async_trait,
+    Body, Guarantees, Reading, RecordStore, Replacement, StoreError, Swap, Written, async_trait,
 };
 use mongodb::bson::{Bson, Document, doc};
 
+use crate::commands::{IMMUTABLE_FIELD, View};
 use crate::config::Topology;
 use crate::error::{self, DUPLICATE_KEY, malformed};
 use crate::link::Link;
@@ -25,6 +26,9 @@ pub(crate) struct Collection {
     link: Arc<Link>,
     doubt: Doubt,
     is_used: bool,
+    may_create: bool,
+    /// Cleared once the server has denied this user the write of a proof.
+    may_write: bool,
 }
 
 /// Retires a link when dropped. The layer drops a connection after a failure, and otherwise closes it.
@@ -47,73 +51,84 @@ struct Counts {
 }
 
 impl Collection {
-    pub(crate) fn new(link: Arc<Link>) -> Self {
-        Collection { doubt: Doubt(Some(Arc::clone(&link))), link, is_used: false }
+    pub(crate) fn new(link: Arc<Link>, may_create: bool) -> Self {
+        Collection {
+            doubt: Doubt(Some(Arc::clone(&link))),
+            link,
+            is_used: false,
+            may_create,
+            may_write: true,
+        }
     }
 
     async fn run(&mut self, command: Document) -> Result<Document, StoreError> {
         self.is_used = true;
-        let reply = self.link.database.run_command(command).await;
-        self.checked(reply)
+        self.link.run(&command).await
     }
 
-    fn checked(&self, reply: mongodb::error::Result<Document>) -> Result<Document, StoreError> {
-        let reply = reply.map_err(|error| error::of_request(&error, &self.link.config))?;
-        // The driver can reconnect unnoticed, and this link's reads could then be stale, and its writes unreplicated.
-        if self.link.topology == Topology::Standalone && reply.contains_key("operationTime") {
-            return Err(StoreError::unknown(ErrorKind::Unavailable, "the server has joined a replica set"));
-        }
-        Ok(reply)
-    }
-
-    /// All documents of a query. A response has at most 16 MiB.
     async fn query(&mut self, command: Document) -> Result<Vec<Bson>, StoreError> {
         self.is_used = true;
-        let Link { database, config, .. } = &*self.link;
-        // A cursor belongs to its session.
-        let session = database.client().start_session().causal_consistency(false).await;
-        let mut session = session.map_err(|error| error::of_request(&error, config))?;
-        let mut response = database.run_command(command.clone()).session(&mut session).await;
-        if response.as_ref().is_err_and(error::is_new_collection) {
-            response = database.run_command(command).session(&mut session).await;
-        }
-        let mut documents = Vec::new();
-        loop {
-            let mut reply = self.checked(response)?;
-            let cursor = reply.get_document_mut("cursor").map_err(|_| malformed())?;
-            match cursor.remove("firstBatch").or_else(|| cursor.remove("nextBatch")) {
-                Some(Bson::Array(batch)) => documents.extend(batch),
-                _ => return Err(malformed()),
-            }
-            let more = match cursor.get_i64("id").map_err(|_| malformed())? {
-                0 => return Ok(documents),
-                id => doc! { "getMore": id, "collection": config.collection() },
-            };
-            response = database.run_command(more).session(&mut session).await;
-        }
+        self.link.query(&command).await
     }
 
     /// As [`Self::run`], for a command with a write concern.
     async fn run_durably(&mut self, command: Document) -> Result<Document, StoreError> {
-        let reply = self.run(command).await?;
-        match reply.get_document("writeConcernError") {
-            Ok(error) => Err(error::of_write_concern(error)),
-            Err(_) => Ok(reply),
-        }
+        confirmed(self.run(command).await?)
     }
 
     async fn change(&mut self, command: Document) -> Result<Counts, StoreError> {
         let reply = self.run_durably(command).await?;
-        if let Some(error) = reply.get_array("writeErrors").into_iter().flatten().find_map(Bson::as_document)
-        {
-            // Another client has created the record since the upsert looked for it. An upsert is the first statement.
-            let is_race = error.get_i32("code").is_ok_and(|code| code == DUPLICATE_KEY)
-                && error.get_document("keyPattern").is_ok_and(|index| index.contains_key("_id"));
-            return if is_race { Ok(Counts::default()) } else { Err(error::of_statement(error)) };
+        match entries(&reply, "writeErrors").next() {
+            // An upsert is the first statement.
+            Some(error) if is_race(error) => Ok(Counts::default()),
+            Some(error) => Err(error::of_statement(error)),
+            None => {
+                Ok(Counts { matched: count(&reply, "n").ok_or_else(malformed)?, changed: changed(&reply) })
+            }
         }
-        let count = |name| reply.get_i32(name).ok().and_then(|count| usize::try_from(count).ok());
-        let changed = count("nModified").unwrap_or(0) + reply.get_array("upserted").map_or(0, Vec::len);
-        Ok(Counts { matched: count("n").ok_or_else(malformed)?, changed })
+    }
+
+    /// A view that includes every write that has completed.
+    async fn current_view(&mut self) -> Result<View, StoreError> {
+        let Link { config, topology, .. } = &*self.link;
+        if *topology == Topology::Standalone {
+            return Ok(View::Local);
+        }
+        if self.may_write {
+            self.is_used = true;
+            match self.link.try_run(&commands::prove(config, *topology, self.may_create)).await? {
+                Err(error) if error::is_denial(&error) => self.may_write = false,
+                Err(error) => return Err(error::of_request(&error, config)),
+                Ok(reply) => return Ok(self.view_after(&confirmed(reply)?)),
+            }
+        }
+        Ok(View::Linearizable)
+    }
+
+    /// A view that includes the confirmed write with this `reply`, and all before it.
+    fn view_after(&self, reply: &Document) -> View {
+        match reply.get_timestamp("operationTime") {
+            _ if self.link.topology == Topology::Standalone => View::Local,
+            Ok(time) if changed(reply) > 0 => View::After(time),
+            // For example while writes are blocked.
+            _ => View::Linearizable,
+        }
+    }
+
+    async fn read_in(&mut self, view: View, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        let command = commands::read(&self.link.config, self.link.topology, keys, view);
+        self.is_used = true;
+        let results = self.link.read(&command, keys.len()).await?;
+        if results.len() != keys.len() {
+            return Err(malformed());
+        }
+        let readings = keys.iter().zip(&results).map(|(key, result)| reading(key, result));
+        let readings = readings.collect::<Result<Vec<_>, _>>()?;
+        // Even an unproven one will do, because a write confirms its version before it is used.
+        if let Some(at) = keys.iter().position(|key| key == META) {
+            *self.link.meta.lock() = Some(readings[at].clone());
+        }
+        Ok(readings)
     }
 
     async fn update(&mut self, statements: Vec<Document>) -> Result<Counts, StoreError> {
@@ -138,6 +153,52 @@ fn reading(key: &str, result: &Bson) -> Result<Reading, StoreError> {
     Ok(Reading::new(found, now_ms.ok_or_else(malformed)? * 1000))
 }
 
+/// `reply`, unless it lacks its write concern.
+fn confirmed(reply: Document) -> Result<Document, StoreError> {
+    match reply.get_document("writeConcernError") {
+        Ok(error) => Err(error::of_write_concern(error)),
+        Err(_) => Ok(reply),
+    }
+}
+
+fn entries<'a>(reply: &'a Document, name: &str) -> impl Iterator<Item = &'a Document> {
+    reply.get_array(name).into_iter().flatten().filter_map(Bson::as_document)
+}
+
+fn count(document: &Document, name: &str) -> Option<usize> {
+    document.get_i32(name).ok().and_then(|count| usize::try_from(count).ok())
+}
+
+fn changed(reply: &Document) -> usize {
+    count(reply, "nModified").unwrap_or(0) + entries(reply, "upserted").count()
+}
+
+/// Whether another client has created the record since an upsert looked for it.
+fn is_race(error: &Document) -> bool {
+    error.get_i32("code").is_ok_and(|code| code == DUPLICATE_KEY)
+        && error.get_document("keyPattern").is_ok_and(|index| index.contains_key("_id"))
+}
+
+/// What the `reply` to [`commands::swap_each`] says of the swap at that position.
+fn result_of(swap: &Swap, at: usize, reply: &Document) -> Result<Written, StoreError> {
+    let own = |name| entries(reply, name).find(|entry| count(entry, "index") == Some(at));
+    match (own("writeErrors"), own("upserted"), &swap.expected) {
+        (Some(error), _, Some(_)) if error.get_i32("code").is_ok_and(|code| code == IMMUTABLE_FIELD) => {
+            Ok(Written::Conflict)
+        }
+        (Some(error), _, None) if is_race(error) => Ok(Written::Conflict),
+        (Some(error), ..) => {
+            // It concerns this write only, as that of a command with one statement does.
+            let mut error = error.clone();
+            error.insert("index", 0);
+            Err(error::of_statement(&error))
+        }
+        (None, None, Some(_)) | (None, Some(_), None) => Ok(Written::Done(swap.body.id.clone())),
+        (None, None, None) => Ok(Written::Conflict),
+        (None, Some(_), Some(_)) => Err(malformed()),
+    }
+}
+
 fn written(counts: &Counts, body: &Body) -> Written {
     if counts.changed > 0 { Written::Done(body.id.clone()) } else { Written::Conflict }
 }
@@ -149,19 +210,17 @@ impl RecordStore for Collection {
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
-        let results = self.query(commands::read(&self.link.config, self.link.topology, keys)).await?;
-        if results.len() != keys.len() {
-            return Err(malformed());
-        }
-        let readings = keys.iter().zip(&results).map(|(key, result)| reading(key, result));
-        let readings = readings.collect::<Result<Vec<_>, _>>()?;
-        if let Some(at) = keys.iter().position(|key| key == META) {
-            *self.link.meta.lock() = Some(readings[at].clone());
-        }
+        let view = self.current_view().await?;
+        self.read_in(view, keys).await
+    }
+
+    async fn read_unproven(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        let mut readings = self.read_in(View::Local, keys).await?;
+        readings.iter_mut().for_each(|it| it.is_unproven = self.link.topology != Topology::Standalone);
         Ok(readings)
     }
 
-    /// A linearizable read is durable already.
+    /// A majority has what a replica set's proven read returns.
     async fn read_durably(&mut self, key: &str) -> Result<Reading, StoreError> {
         if self.link.topology != Topology::Standalone {
             return self.read(key).await;
@@ -219,6 +278,29 @@ impl RecordStore for Collection {
         Ok((written(&counts, body), readings))
     }
 
+    /// The statements are unordered, so the read is a command of its own. The write serves as its proof.
+    async fn write_many(
+        &mut self,
+        swaps: &[Swap],
+        then: &[String],
+    ) -> Result<(Vec<Result<Written, StoreError>>, Vec<Reading>), StoreError> {
+        let reply =
+            self.run_durably(commands::swap_each(&self.link.config, self.link.topology, swaps)).await?;
+        let results: Vec<_> =
+            swaps.iter().enumerate().map(|(at, swap)| result_of(swap, at, &reply)).collect();
+        let done = results.iter().filter(|result| matches!(result, Ok(Written::Done(_)))).count();
+        if done != changed(&reply) {
+            return Err(StoreError::unknown(
+                ErrorKind::Unavailable,
+                "the server did not report which writes it applied",
+            ));
+        }
+        if done == 0 || then.is_empty() {
+            return Ok((results, Vec::new()));
+        }
+        Ok((results, self.read_in(self.view_after(&reply), then).await.unwrap_or_default()))
+    }
+
     async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
         let largest = records.iter().map(|record| record.body.bytes.len()).max().unwrap_or(0);
         let mut replaced = 0;
@@ -230,14 +312,14 @@ impl RecordStore for Collection {
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
-        let after = match self.link.topology {
-            Topology::Standalone => None,
-            topology => {
-                let reply = self.run(commands::read_nothing(&self.link.config, topology)).await?;
-                Some(reply.get_timestamp("operationTime").map_err(|_| malformed())?)
+        let view = match self.current_view().await? {
+            View::Linearizable => {
+                let reply = self.run(commands::read_nothing(&self.link.config)).await?;
+                View::After(reply.get_timestamp("operationTime").map_err(|_| malformed())?)
             }
+            view => view,
         };
-        let listed = self.query(commands::list(&self.link.config, from, limit, after)).await?;
+        let listed = self.query(commands::list(&self.link.config, from, limit, view)).await?;
         let key = |found: &Bson| Some(found.as_document()?.get_str("_id").ok()?.to_owned());
         listed.iter().map(|found| key(found).ok_or_else(malformed)).collect()
     }
@@ -259,7 +341,7 @@ impl RecordStore for Collection {
 
     async fn examine(&mut self) -> Result<Vec<Finding>, StoreError> {
         let asked = SystemTime::now();
-        let store = Duration::from_micros(self.read(META).await?.now_us);
+        let store = Duration::from_micros(self.read_in(View::Local, &[META.to_owned()]).await?[0].now_us);
         let offset = clock_offset(store, asked, SystemTime::now());
         let mut findings = examine::deployment(&self.link).await?;
         findings.extend(offset);

@@ -1,6 +1,6 @@
 //! The commands on the collection. They are written out, so that no default of the driver or the server applies.
 
-use leasehold_record::Body;
+use leasehold_record::{Body, Swap};
 use mongodb::bson::spec::BinarySubtype;
 use mongodb::bson::{Binary, Bson, Document, Timestamp, doc};
 
@@ -12,22 +12,56 @@ fn time_limit_ms(config: &MongodbConfig) -> i64 {
     i64::try_from(config.op_timeout.as_millis() * 7 / 8).unwrap_or(i64::MAX).max(1)
 }
 
-/// A linearizable read ends with a write to a majority, which proves that the server was still the primary. A standalone
-/// server refuses that level, and has no stale data.
-fn read_concern(topology: Topology) -> Document {
-    doc! { "level": if topology == Topology::Standalone { "local" } else { "linearizable" } }
+/// The error of an upsert whose `_id` contradicts its filter.
+pub(crate) const IMMUTABLE_FIELD: i32 = 66;
+/// The document that [`prove`] changes. No record has this key.
+const PROOF: &str = "proof";
+
+/// Which writes a read sees.
+#[derive(Clone, Copy)]
+pub(crate) enum View {
+    /// Those in the server's memory. A standalone server has no others, but a member of a set may no longer be its primary.
+    Local,
+    /// Those that a majority has, up to this time at least.
+    After(Timestamp),
+    /// The server's own proof. It requests no flush, so it waits for the journal's timer if the majority needs the primary.
+    Linearizable,
+}
+
+impl View {
+    fn concern(self) -> Document {
+        match self {
+            View::Local => doc! { "level": "local" },
+            View::After(time) => doc! { "level": "majority", "afterClusterTime": time },
+            View::Linearizable => doc! { "level": "linearizable" },
+        }
+    }
+}
+
+/// A write that follows every completed one, once a majority has it. It must change a document: a former primary
+/// acknowledges a write that changes nothing.
+pub(crate) fn prove(config: &MongodbConfig, topology: Topology, may_create: bool) -> Document {
+    let count = doc! { "q": { "_id": PROOF }, "u": { "$inc": { "n": 1_i64 } }, "upsert": may_create };
+    update(config, topology, vec![count])
 }
 
 /// Returns `{now, found: [DOCUMENT]}` for each key, in order.
 ///
 /// One query for all keys would read them in the index's order, and could change its snapshot in between.
-pub(crate) fn read(config: &MongodbConfig, topology: Topology, keys: &[String]) -> Document {
+pub(crate) fn read(config: &MongodbConfig, topology: Topology, keys: &[String], view: View) -> Document {
     let collection = config.collection();
+    // The first two stages yield one document, even if the collection does not exist.
+    let (first, second, now) = match topology {
+        // A router sets `$$NOW` by its own clock.
+        Topology::Sharded { has_shard_time: true } => {
+            (doc! { "$collStats": {} }, doc! { "$limit": 1 }, "$localTime")
+        }
+        _ => (doc! { "$match": { "_id": "" } }, doc! { "$facet": { "none": [{ "$limit": 1 }] } }, "$$NOW"),
+    };
     let pipeline = [
-        // These yield one document, even if the collection does not exist.
-        doc! { "$match": { "_id": "" } },
-        doc! { "$facet": { "none": [{ "$limit": 1 }] } },
-        doc! { "$project": { "now": "$$NOW", "key": { "$literal": keys } } },
+        first,
+        second,
+        doc! { "$project": { "now": now, "key": { "$literal": keys } } },
         doc! { "$unwind": "$key" },
         doc! { "$lookup": { "from": &collection, "localField": "key", "foreignField": "_id", "as": "found" } },
     ];
@@ -36,7 +70,7 @@ pub(crate) fn read(config: &MongodbConfig, topology: Topology, keys: &[String]) 
         "pipeline": pipeline.as_slice(),
         // With room for one more, the server sees the end and keeps no cursor.
         "cursor": { "batchSize": i64::try_from(keys.len() + 1).unwrap_or(i64::MAX) },
-        "readConcern": read_concern(topology),
+        "readConcern": view.concern(),
         "maxTimeMS": time_limit_ms(config),
     }
 }
@@ -54,17 +88,17 @@ pub(crate) fn read_journalled(config: &MongodbConfig, key: &str) -> Document {
 }
 
 /// A read whose `operationTime` follows every write that has completed.
-pub(crate) fn read_nothing(config: &MongodbConfig, topology: Topology) -> Document {
+pub(crate) fn read_nothing(config: &MongodbConfig) -> Document {
     doc! {
         "find": config.collection(),
         "filter": { "_id": "" },
-        "readConcern": read_concern(topology),
+        "readConcern": View::Linearizable.concern(),
         "maxTimeMS": time_limit_ms(config),
     }
 }
 
-/// Lists keys. Only reads of single documents are linearizable, so on a replica set it reads `after` such a read.
-pub(crate) fn list(config: &MongodbConfig, from: &str, limit: usize, after: Option<Timestamp>) -> Document {
+/// Lists keys. The `view` must not be linearizable, which holds only for single documents.
+pub(crate) fn list(config: &MongodbConfig, from: &str, limit: usize, view: View) -> Document {
     let limit = i64::try_from(limit).unwrap_or(i64::MAX);
     doc! {
         "find": config.collection(),
@@ -75,10 +109,7 @@ pub(crate) fn list(config: &MongodbConfig, from: &str, limit: usize, after: Opti
         "limit": limit,
         "batchSize": limit,
         "singleBatch": true,
-        "readConcern": match after {
-            Some(time) => doc! { "level": "majority", "afterClusterTime": time },
-            None => read_concern(Topology::Standalone),
-        },
+        "readConcern": view.concern(),
         "maxTimeMS": time_limit_ms(config),
     }
 }
@@ -86,6 +117,21 @@ pub(crate) fn list(config: &MongodbConfig, from: &str, limit: usize, after: Opti
 /// Applies the statements in order, each atomically.
 pub(crate) fn update(config: &MongodbConfig, topology: Topology, statements: Vec<Document>) -> Document {
     durably(config, topology, doc! { "update": config.collection(), "updates": statements, "ordered": true })
+}
+
+/// Makes all swaps, whatever becomes of each. The reply names only the statements that have failed or inserted. So a replacement
+/// that finds no match tries an insert that always fails, with [`IMMUTABLE_FIELD`].
+pub(crate) fn swap_each(config: &MongodbConfig, topology: Topology, swaps: &[Swap]) -> Document {
+    let statement = |Swap { key, expected, body, .. }: &Swap| match expected {
+        Some(expected) => doc! {
+            "q": { "_id": key, "v": expected },
+            "u": { "$set": fields(body), "$setOnInsert": { "_id": "" } },
+            "upsert": true,
+        },
+        None => swap(key, None, body),
+    };
+    let statements: Vec<Document> = swaps.iter().map(statement).collect();
+    durably(config, topology, doc! { "update": config.collection(), "updates": statements, "ordered": false })
 }
 
 pub(crate) fn delete(config: &MongodbConfig, topology: Topology, key: &str, expected: &str) -> Document {
@@ -102,10 +148,13 @@ fn durably(config: &MongodbConfig, topology: Topology, mut command: Document) ->
     command
 }
 
+fn fields(body: &Body) -> Document {
+    doc! { "v": &body.id, "b": Binary { subtype: BinarySubtype::Generic, bytes: body.bytes.clone() } }
+}
+
 /// A statement that modifies the record if it has the `expected` version, or upserts it if it is expected to be absent.
 pub(crate) fn swap(key: &str, expected: Option<&str>, body: &Body) -> Document {
-    let fields =
-        doc! { "v": &body.id, "b": Binary { subtype: BinarySubtype::Generic, bytes: body.bytes.clone() } };
+    let fields = fields(body);
     match expected {
         Some(expected) => doc! { "q": { "_id": key, "v": expected }, "u": fields },
         None => doc! { "q": { "_id": key }, "u": { "$setOnInsert": fields }, "upsert": true },

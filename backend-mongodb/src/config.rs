@@ -32,8 +32,12 @@ pub enum AuthMechanism {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Topology {
     Standalone,
-    /// A replica set with one electable member, or a router, which does not show what is behind it.
+    /// A replica set with one electable member.
     Replicating,
+    /// A router, which does not show how its shards replicate. Only a user with the action `collStats` gets a shard's time.
+    Sharded {
+        has_shard_time: bool,
+    },
     /// A replica set whose majority is more than one server.
     Redundant,
 }
@@ -91,8 +95,9 @@ impl MongodbConfig {
     pub const PORT: u16 = 27017;
     /// The default of `connect_timeout`.
     pub const CONNECT_TIMEOUT: Duration = timeout::CONNECT;
-    /// The default of `op_timeout`.
-    pub const OP_TIMEOUT: Duration = timeout::OP;
+    /// The default of `op_timeout`. While a member is silent, a new primary may confirm writes only with each heartbeat,
+    /// every 2 s, so this outlasts two.
+    pub const OP_TIMEOUT: Duration = Duration::from_secs(5);
     /// The default of `skew` on a replica set.
     pub const SKEW: Duration = Duration::from_secs(1);
     /// The default of `poll_interval`.
@@ -137,7 +142,7 @@ impl MongodbConfig {
             app_name: "leasehold".to_owned(),
             skew: None,
             poll_interval: Self::POLL_INTERVAL,
-            // Only writes on different connections share a flush, so this bounds the rate over many names.
+            // Further calls share these connections' requests.
             connections: 10,
             connect_timeout: Self::CONNECT_TIMEOUT,
             op_timeout: Self::OP_TIMEOUT,
@@ -160,6 +165,7 @@ impl MongodbConfig {
         options.can_list = true;
         options.keys_per_read = 256;
         options.keys_per_write = 128;
+        options.calls_per_request = 64;
         options.connections = self.connections;
         options.op_timeout = self.op_timeout;
         // A login has its own timeouts, whose errors say more.
@@ -189,6 +195,10 @@ impl MongodbConfig {
 
     pub(crate) fn collection(&self) -> String {
         format!("{}_records", self.namespace)
+    }
+
+    pub(crate) fn has_login(&self) -> bool {
+        self.user.is_some() || self.auth_mechanism.is_some()
     }
 
     fn has_tls_setting(&self) -> bool {

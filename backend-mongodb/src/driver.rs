@@ -50,7 +50,7 @@ fn credential(config: &MongodbConfig) -> Option<Credential> {
         AuthMechanism::ScramSha256 => options::AuthMechanism::ScramSha256,
         AuthMechanism::X509 => options::AuthMechanism::MongoDbX509,
     });
-    (config.user.is_some() || config.auth_mechanism.is_some()).then_some(credential)
+    config.has_login().then_some(credential)
 }
 
 fn tls(config: &MongodbConfig) -> Tls {

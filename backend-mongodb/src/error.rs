@@ -2,35 +2,89 @@
 //!
 //! A driver's error is never shown or kept as a source, because it includes the server's whole response (I12).
 
+use std::error::Error as _;
 use std::io;
+use std::time::Duration;
 
 use leasehold_backend_common::net::{Schemes, tls_trouble};
 use leasehold_backend_common::one_line;
 use leasehold_core::ErrorKind;
 use leasehold_record::StoreError;
-use mongodb::bson::Document;
-use mongodb::error::{Error, ErrorKind as Failure};
+use mongodb::bson::{Bson, Document};
+use mongodb::error::{CommandError, Error, ErrorKind as Failure, RETRYABLE_ERROR, SYSTEM_OVERLOADED_ERROR};
 use mongodb::options::ServerAddress;
 
 use crate::config::MongodbConfig;
 
 pub(crate) const BAD_VALUE: i32 = 2;
-pub(crate) const UNAUTHORIZED: i32 = 13;
+const NO_SUCH_USER: i32 = 11;
+const UNAUTHORIZED: i32 = 13;
+const LOGIN_FAILED: i32 = 18;
 pub(crate) const NO_SUCH_COLLECTION: i32 = 26;
 const TIME_LIMIT_EXPIRED: i32 = 50;
+const NO_SUCH_MECHANISM: i32 = 334;
 const WRITES_BLOCKED: i32 = 371;
+const RATE_LIMIT_EXCEEDED: i32 = 462;
+/// Any error of the proxy in front of Atlas's shared clusters.
+const ATLAS: i32 = 8000;
 pub(crate) const DUPLICATE_KEY: i32 = 11000;
 
+/// The drivers' first pause after an overload, unless the server names one.
+pub(crate) const THROTTLED_PAUSE: Duration = Duration::from_millis(100);
+
+const OVERLOADED: &str = "the server is overloaded, or its rate limit is reached";
 const TOO_SLOW: &str =
     "check for a backup's lock, a slow disk, or a replica set without a majority, or raise op_timeout";
 
 const SCHEMES: Schemes = Schemes { plain: "mongodb:// and has tls=false", tls: "mongodb+srv://" };
+
+/// The server's own error. The driver wraps that of a login.
+fn answer(error: &Error) -> Option<&CommandError> {
+    match &*error.kind {
+        Failure::Command(command) => Some(command),
+        Failure::Authentication { .. } => answer(error.source()?.downcast_ref::<Box<Error>>()?),
+        _ => None,
+    }
+}
 
 pub(crate) fn code(error: &Error) -> Option<i32> {
     match &*error.kind {
         Failure::Command(command) => Some(command.code),
         _ => None,
     }
+}
+
+/// Whether the user may not run the command.
+pub(crate) fn is_denial(error: &Error) -> bool {
+    matches!(&*error.kind, Failure::Command(command) if denies(command.code, &command.message))
+}
+
+fn denies(code: i32, said: &str) -> bool {
+    code == UNAUTHORIZED || (code == ATLAS && said.contains("not allowed"))
+}
+
+/// Whether the server has rejected the credentials, and has not merely failed to check them. The driver's own verdicts have
+/// no code.
+fn is_rejected_login(error: &Error) -> bool {
+    matches!(*error.kind, Failure::Authentication { .. })
+        && answer(error).is_none_or(|answer| match answer.code {
+            BAD_VALUE | NO_SUCH_USER | UNAUTHORIZED | LOGIN_FAILED | NO_SUCH_MECHANISM => true,
+            ATLAS => answer.message.to_lowercase().contains("auth"),
+            _ => false,
+        })
+}
+
+/// Whether a request was not run, because its socket could not log in or has been logged out.
+pub(crate) fn is_stale_login(error: &Error, config: &MongodbConfig) -> bool {
+    let is_logged_out = matches!(&*error.kind, Failure::Command(command)
+        if command.code == UNAUTHORIZED && command.message.ends_with("requires authentication"));
+    is_rejected_login(error) || (is_logged_out && config.has_login())
+}
+
+/// The pause after a command that an overloaded server did not start. The driver gives failed sockets the same labels.
+pub(crate) fn throttled_for(error: &Error) -> Option<Duration> {
+    let is_shed = error.contains_label(SYSTEM_OVERLOADED_ERROR) && error.contains_label(RETRYABLE_ERROR);
+    answer(error).filter(|_| is_shed).map(|_| error.base_backoff().unwrap_or(THROTTLED_PAUSE))
 }
 
 pub(crate) fn is_search_timeout(error: &Error) -> bool {
@@ -73,11 +127,29 @@ pub(crate) fn malformed() -> StoreError {
     StoreError::unknown(ErrorKind::Other, "the response was not understood: check that the server is MongoDB")
 }
 
+/// `reply` is that of the write that should have created it.
+pub(crate) fn no_database(reply: &Document) -> StoreError {
+    let error = reply.get_array("writeErrors").into_iter().flatten().find_map(Bson::as_document);
+    let said = error.and_then(|error| error.get_str("errmsg").ok()).unwrap_or("it is being dropped");
+    let message = format!("the cluster has not created the database: {}", one_line(said, 200));
+    StoreError::refused(ErrorKind::Unavailable, message)
+}
+
 pub(crate) fn of_request(error: &Error, config: &MongodbConfig) -> StoreError {
+    if let Some(pause) = throttled_for(error) {
+        return StoreError::throttled(OVERLOADED, Some(pause));
+    }
     match &*error.kind {
+        Failure::Command(command) if denies(command.code, &command.message) => denied(config),
+        Failure::Command(_) if error.contains_label(SYSTEM_OVERLOADED_ERROR) => {
+            StoreError::interrupted(OVERLOADED)
+        }
         Failure::Command(command) => of_code(command.code, &command.message),
         // These precede the request.
-        Failure::Authentication { .. } | Failure::ServerSelection { .. } => of_login(error, config),
+        Failure::Authentication { .. }
+        | Failure::ServerSelection { .. }
+        | Failure::DnsResolve { .. }
+        | Failure::IncompatibleServer { .. } => of_login(error, config),
         Failure::Io(io) => StoreError::unknown(
             ErrorKind::Unavailable,
             format!("the connection to the server failed ({})", io.kind()),
@@ -87,6 +159,20 @@ pub(crate) fn of_request(error: &Error, config: &MongodbConfig) -> StoreError {
         }
         _ => malformed(),
     }
+}
+
+/// The server's message repeats the command, with its record.
+fn denied(config: &MongodbConfig) -> StoreError {
+    let (database, source) = (config.lease_database(), config.user_database());
+    let role = "log in as a user with the role that `leasehold init --print --role USER` prints";
+    // Such a user often has rights only where it is defined.
+    let advice = if config.database.is_none() && !["admin", "$external", database].contains(&source) {
+        format!("write /{source} after the URL's hosts to keep the leases in that database, or {role}")
+    } else {
+        role.to_owned()
+    };
+    let message = format!("the server denied the request in the database {database}: {advice}");
+    StoreError::refused(ErrorKind::PermissionDenied, message)
 }
 
 /// An error in the response to a write. Other statements of that request may have been applied.
@@ -115,11 +201,12 @@ fn of_code(code: i32, said: &str) -> StoreError {
         StoreError::unknown(ErrorKind::Corrupt, format!("{what}: remove it, or choose another namespace"))
     };
     match code {
-        // The server's message repeats the command, with its record. Atlas has a code of its own.
-        UNAUTHORIZED | 8000 if code == UNAUTHORIZED || said.contains("not allowed") => StoreError::refused(
-            ErrorKind::PermissionDenied,
-            "the server denied the request: log in as a user with the role that `leasehold init --print --role USER` prints",
-        ),
+        // The server's message repeats the command, with its record.
+        _ if denies(code, said) => {
+            StoreError::unknown(ErrorKind::PermissionDenied, "the server denied a statement of the request")
+        }
+        // A router reports its shard's limit in this way, without labels.
+        RATE_LIMIT_EXCEEDED => StoreError::interrupted(OVERLOADED),
         TIME_LIMIT_EXPIRED => {
             StoreError::interrupted(format!("the server did not finish the request in time: {TOO_SLOW}"))
         }
@@ -139,6 +226,13 @@ fn of_code(code: i32, said: &str) -> StoreError {
 
 /// The server's response to a login is never shown, because it could repeat the password (I12).
 pub(crate) fn of_login(error: &Error, config: &MongodbConfig) -> StoreError {
+    if let Some(pause) = throttled_for(error) {
+        return StoreError::throttled(OVERLOADED, Some(pause));
+    }
+    if let Some(answer) = answer(error).filter(|_| !is_rejected_login(error)) {
+        let message = format!("the login failed with error {}", answer.code);
+        return StoreError::refused(ErrorKind::Unavailable, message);
+    }
     let (kind, message) = match &*error.kind {
         Failure::Io(io) => return of_socket(io, config),
         Failure::ServerSelection { .. } => return no_primary(),
@@ -161,14 +255,15 @@ pub(crate) fn of_login(error: &Error, config: &MongodbConfig) -> StoreError {
             ErrorKind::ConfigInvalid,
             "the driver refuses the URL: check that its hosts, replicaSet, directConnection and loadBalanced agree",
         ),
+        Failure::IncompatibleServer { message, .. } if message.contains("load balancing") => (
+            ErrorKind::ConfigInvalid,
+            "the server does not expect a load balancer: remove loadBalanced, or connect to the balancer in front of the \
+             routers' loadBalancerPort",
+        ),
         Failure::IncompatibleServer { .. } => (
             ErrorKind::Unsupported,
             "the driver does not support the server's version: use MongoDB 4.4 or later",
         ),
-        Failure::Command(command) => {
-            let message = format!("the login failed with error {}", command.code);
-            return StoreError::refused(ErrorKind::Unavailable, message);
-        }
         _ => (
             ErrorKind::Unavailable,
             "the login failed: check that this is a MongoDB server, and the name in replicaSet",

@@ -6,7 +6,8 @@ use leasehold_core::{Diagnosis, Finding, Severity};
 use leasehold_record::StoreError;
 use mongodb::bson::{Bson, Document, doc};
 
-use crate::error::{self, BAD_VALUE, NO_SUCH_COLLECTION, UNAUTHORIZED};
+use crate::config::Topology;
+use crate::error::{self, BAD_VALUE, NO_SUCH_COLLECTION};
 use crate::link::Link;
 
 /// The collection has a default collation.
@@ -57,9 +58,17 @@ pub const CAPPED: Diagnosis = Diagnosis::new(
     "Choose another namespace, or create the collection again without a cap while no client runs.",
 );
 
+/// Expiry follows the routers' clocks.
+pub const ROUTER_CLOCK: Diagnosis = Diagnosis::new(
+    "LH757",
+    Severity::Warning,
+    "The user may not ask a shard for the time, so expiry follows the clock of each router. If that differs from a shard's or another router's by more than skew, a lease can expire early.",
+    "Grant the action collStats on the collection. The role that `leasehold init --print --role USER` prints has it.",
+);
+
 /// All diagnoses of this store.
 pub const DIAGNOSES: &[&Diagnosis] =
-    &[&COLLATION, &TTL_INDEX, &CANNOT_WRITE, &LIMITED_ROLE, &ARBITER, &CAPPED];
+    &[&COLLATION, &TTL_INDEX, &CANNOT_WRITE, &LIMITED_ROLE, &ARBITER, &CAPPED, &ROUTER_CLOCK];
 
 pub(crate) async fn deployment(link: &Link) -> Result<Vec<Finding>, StoreError> {
     let collection = link.config.collection();
@@ -89,25 +98,32 @@ pub(crate) async fn deployment(link: &Link) -> Result<Vec<Finding>, StoreError> 
     let listed =
         indexes.as_ref().and_then(|reply| reply.get_document("cursor").ok()?.get_array("firstBatch").ok());
     findings.extend(listed.into_iter().flatten().filter_map(Bson::as_document).filter_map(of_index));
-    // The plan for a collection that does not exist has no scan.
-    let stage = tail.as_ref().and_then(|reply| {
-        reply.get_document("queryPlanner").ok()?.get_document("winningPlan").ok()?.get_str("stage").ok()
-    });
-    if stage == Some("COLLSCAN") {
+    if tail.as_ref().and_then(|reply| reply.get_document("queryPlanner").ok()).is_some_and(is_scan) {
         findings.push(CAPPED.found(format!("{collection} is capped")));
     }
     if hello.is_some_and(|hello| hello.contains_key("arbiters")) {
         findings.push(ARBITER.found("the primary lists an arbiter"));
     }
+    if link.topology == (Topology::Sharded { has_shard_time: false }) {
+        findings.push(ROUTER_CLOCK.found(lacks("collStats")));
+    }
     Ok(findings)
+}
+
+/// The plan for a collection that does not exist has no scan. A router's plan contains those of its shards.
+fn is_scan(planner: &Document) -> bool {
+    planner.get_document("winningPlan").is_ok_and(|plan| {
+        plan.get_str("stage").is_ok_and(|stage| stage == "COLLSCAN")
+            || plan.get_array("shards").into_iter().flatten().filter_map(Bson::as_document).any(is_scan)
+    })
 }
 
 /// The response, unless the command is denied. It is empty if the collection does not exist, or cannot be tailed.
 async fn ask(link: &Link, command: Document) -> Result<Option<Document>, StoreError> {
-    match link.database.run_command(command).await {
+    match link.try_run(&command).await? {
         Ok(reply) => Ok(Some(reply)),
         Err(error) => match error::code(&error) {
-            Some(UNAUTHORIZED) => Ok(None),
+            _ if error::is_denial(&error) => Ok(None),
             Some(NO_SUCH_COLLECTION | BAD_VALUE) => Ok(Some(Document::new())),
             _ => Err(error::of_request(&error, &link.config)),
         },

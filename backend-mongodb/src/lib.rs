@@ -1,7 +1,7 @@
 //! Leases in a MongoDB collection. [`leasehold_record`] implements the protocol; this crate reads and swaps documents.
 //!
 //! A record is the document `{_id: KEY, v: VERSION, b: BYTES}`. Every write waits for the journals of a majority, every
-//! read of a replica set is linearizable, and the driver repeats no request. No setting changes that.
+//! read that confirms something is linearizable, and the driver repeats no request. No setting changes that.
 //!
 //! ```no_run
 //! use leasehold_core::{LeaseClient, Watchdog};
@@ -26,6 +26,8 @@ mod driver;
 mod error;
 pub mod examine;
 mod link;
+mod login;
+mod requests;
 mod role;
 mod url;
 
@@ -39,6 +41,7 @@ pub use role::role_script;
 
 use crate::collection::Collection;
 use crate::link::Links;
+use crate::login::Logins;
 
 /// Connects to the server, or to the primary of its replica set. The first write creates the collection.
 ///
@@ -51,10 +54,13 @@ use crate::link::Links;
 pub async fn connect(config: MongodbConfig, context: BackendContext) -> Result<RecordBackend, BackendError> {
     context.report_timeouts(config.link_timeout(), config.op_timeout);
     config.validate()?;
-    let (options, links) = (config.options(), Arc::new(Links::new(config, context.clone())));
+    let (options, logins) = (config.options(), Arc::new(Logins::new(config, context.clone())));
+    let links = Arc::new(Links::new(Arc::clone(&logins)));
+    let may_create = context.may_create();
     RecordBackend::connect(options, context, move || {
         let links = Arc::clone(&links);
-        async move { links.open().await.map(Collection::new) }
+        async move { links.open().await.map(|link| Collection::new(link, may_create)) }
     })
     .await
+    .inspect(|_| logins.note_connected())
 }

@@ -8,12 +8,12 @@ pub fn role_script(config: &MongodbConfig, user: Option<&str>) -> String {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     let (database, role) = (quoted(config.lease_database()), quoted(&config.collection()));
     let mut script = format!(
-        "// Only the removal of unused records needs remove, and only doctor needs listIndexes.
+        "// Only the removal of unused records needs remove, only doctor listIndexes, and only a sharded cluster collStats.
 db.getSiblingDB({database}).runCommand({{
   \"createRole\": {role},
   \"privileges\": [{{
     \"resource\": {{\"db\": {database}, \"collection\": {role}}},
-    \"actions\": [\"find\", \"insert\", \"update\", \"remove\", \"listIndexes\"]
+    \"actions\": [\"find\", \"insert\", \"update\", \"remove\", \"listIndexes\", \"collStats\"]
   }}],
   \"roles\": []
 }});

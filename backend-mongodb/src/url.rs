@@ -36,7 +36,7 @@ const TABLE: Table = &[
     (&["authMechanismProperties", "gssapiServiceName"], Refused("only SCRAM and MONGODB-X509 logins are supported, and they have no properties")),
     (&["proxyHost", "proxyPort", "proxyUsername", "proxyPassword"], Refused("SOCKS proxies are not supported: connect to the servers")),
     (&["connectTimeoutMS"], DefaultTimeout("connect_timeout", Unit::Millis, timeout::MAX)),
-    (&["socketTimeoutMS", "timeoutMS"], DefaultTimeout("op_timeout", Unit::Millis, timeout::OP)),
+    (&["socketTimeoutMS", "timeoutMS"], DefaultTimeout("op_timeout", Unit::Millis, MongodbConfig::OP_TIMEOUT)),
     // Leases always get the strongest of each.
     (&["w", "journal", "j", "wtimeoutMS", "wtimeout", "safe", "fsync", "readConcernLevel", "readPreference", "readPreferenceTags",
         "maxStalenessSeconds", "slaveOk", "retryWrites", "retryReads", "adaptiveRetries", "maxAdaptiveRetries",

@@ -96,7 +96,7 @@ impl MysqlConfig {
             creates_table: true,
             ssl_mode: None,
             tls: TlsConfig::default(),
-            // Only commits on different connections share a flush, so this bounds the rate over many names.
+            // Further calls share these connections' requests.
             connections: 10,
             connect_timeout: Self::CONNECT_TIMEOUT,
             op_timeout: Self::OP_TIMEOUT,
@@ -116,6 +116,7 @@ impl MysqlConfig {
         options.can_list = true;
         options.keys_per_read = 256;
         options.keys_per_write = 128;
+        options.calls_per_request = crate::batch::WRITES_MAX;
         options.poll_interval = Duration::from_millis(50);
         options.connections = self.connections;
         options.has_connection_limit = true;

@@ -9,6 +9,20 @@ pub(crate) const NO_SUCH_TABLE: u16 = 1146;
 /// A changed row, a duplicate key and a deadlock. The server has rolled the statement back.
 pub(crate) const CONFLICTS: [u16; 3] = [1020, 1062, 1213];
 
+/// The TLS library's words for a handshake that the settings of the two sides rule out.
+const TLS_MISMATCHES: &[&str] = &[
+    "certificate",
+    "Certificate",
+    "UnknownCA",
+    "AccessDenied",
+    "DecryptError",
+    "HandshakeFailure",
+    "IllegalParameter",
+    "InsufficientSecurity",
+    "ProtocolVersion",
+    "incompatible",
+];
+
 pub(crate) fn number(error: &sqlx::Error) -> Option<u16> {
     Some(error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>()?.number())
 }
@@ -103,7 +117,10 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
                 "TLS failed ({error}): give the server's CA in tls_ca and use the name in its certificate, or choose \
                  another sslmode"
             );
-            return StoreError::refused(ErrorKind::ConfigInvalid, message);
+            let is_permanent = matches!(error, sqlx::Error::Tls(_))
+                || TLS_MISMATCHES.iter().any(|words| error.to_string().contains(words));
+            let kind = if is_permanent { ErrorKind::ConfigInvalid } else { ErrorKind::Unavailable };
+            return StoreError::refused(kind, message);
         }
         _ => (
             ErrorKind::ConfigInvalid,
@@ -112,4 +129,21 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
         ),
     };
     StoreError::refused(kind, message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_listed_tls_errors_are_permanent() {
+        for (words, kind) in [
+            ("invalid peer certificate: UnknownIssuer", "ConfigInvalid"),
+            ("received fatal alert: ProtocolVersion", "ConfigInvalid"),
+            ("received fatal alert: InternalError", "Unavailable"),
+        ] {
+            let error = of_login(std::io::Error::new(std::io::ErrorKind::InvalidData, words).into());
+            assert!(format!("{error:?}").starts_with(kind), "{error:?}");
+        }
+    }
 }

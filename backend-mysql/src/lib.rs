@@ -19,6 +19,7 @@
 //! # }
 //! ```
 
+mod batch;
 mod config;
 mod descriptor;
 mod error;

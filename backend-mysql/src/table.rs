@@ -10,10 +10,11 @@ use leasehold_backend_common::examine::clock_offset;
 use leasehold_backend_common::room::Guest;
 use leasehold_core::backend::Incarnation;
 use leasehold_core::{ErrorKind, Finding};
-use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
+use leasehold_record::{Body, Reading, RecordStore, Replacement, StoreError, Swap, Written, async_trait};
 use sqlx::mysql::MySqlRow;
 use sqlx::{AssertSqlSafe, Connection, Either, FromRow, MySqlConnection};
 
+use crate::batch::{self, APPLIED};
 use crate::config::MysqlConfig;
 use crate::error::{CONFLICTS, NO_SUCH_TABLE, number, of_statement, read_only};
 use crate::examine::NO_RECOVERY_DELAY;
@@ -72,6 +73,12 @@ fn readings(rows: Vec<Row>, keys: &[String]) -> Result<Vec<Reading>, StoreError>
         })
         .collect();
     Ok(keys.iter().map(|key| Reading::new(found.get(key.as_bytes()).cloned(), now_us)).collect())
+}
+
+/// As [`readings`], for a read that follows a write. There are none if it has failed, or the server is no longer the primary.
+fn readings_after(rows: Option<&Vec<MySqlRow>>, keys: &[String]) -> Vec<Reading> {
+    let rows = rows.and_then(|rows| rows.iter().map(Row::from_row).collect::<Result<_, _>>().ok());
+    rows.and_then(|rows| readings(rows, keys).ok()).unwrap_or_default()
 }
 
 impl Table {
@@ -213,6 +220,41 @@ impl Table {
         }
     }
 
+    /// Runs several statements, of which the one at `write_at` writes. Returns how many rows that changed and the rows of each later
+    /// statement that succeeded, or `None` if it failed with a conflict.
+    async fn change_then_select(
+        &mut self,
+        sql: String,
+        write_at: usize,
+    ) -> Result<Option<(u64, Vec<Vec<MySqlRow>>)>, StoreError> {
+        let mut results = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_many(&mut self.connection);
+        let mut changed = 0;
+        for _ in 0..=write_at {
+            changed = match results.try_next().await {
+                Ok(Some(Either::Left(done))) => done.rows_affected(),
+                Ok(_) => {
+                    return Err(StoreError::unknown(ErrorKind::Other, "the server did not report the write"));
+                }
+                Err(error) if is_conflict(&error) => return Ok(None),
+                Err(error) => return Err(of_statement(error)),
+            };
+        }
+        let (mut finished, mut rows) = (Vec::new(), Vec::new());
+        loop {
+            match results.try_next().await {
+                Ok(Some(Either::Right(row))) => rows.push(row),
+                Ok(Some(Either::Left(_))) => finished.push(std::mem::take(&mut rows)),
+                // A refusal of a read must not pass for one of the write.
+                Err(error) if number(&error).is_none() => return Err(error.into()),
+                Ok(None) | Err(_) => return Ok(Some((changed, finished))),
+            }
+        }
+    }
+
+    fn is_sendable(&self, sql: &str) -> bool {
+        PACKET_OVERHEAD + sql.len() <= self.packet_bytes_max.min(TEXT_MAX)
+    }
+
     /// Whether the literals of these records fit into one statement.
     fn fit<'a>(&self, records: impl Iterator<Item = (&'a str, &'a Body)>) -> bool {
         // A batch names each key four times.
@@ -286,30 +328,39 @@ impl RecordStore for Table {
         // The write has committed before the read takes its snapshot.
         let write = self.write_sql(key, expected, body, &literal(&body.bytes));
         let sql = format!("{write}; {}", self.select_sql(then));
-        if PACKET_OVERHEAD + sql.len() > self.packet_bytes_max.min(TEXT_MAX) {
+        if !self.is_sendable(&sql) {
             return Ok((self.write(key, expected, body).await?, Vec::new()));
         }
-        let mut results = sqlx::raw_sql(AssertSqlSafe(sql)).fetch_many(&mut self.connection);
-        let written = match results.try_next().await {
-            Ok(Some(Either::Left(done))) if done.rows_affected() > 0 => Written::Done(body.id.clone()),
-            Ok(Some(Either::Left(_))) => Written::Conflict,
-            Ok(_) => {
-                return Err(StoreError::unknown(ErrorKind::Other, "the server did not report the write"));
+        Ok(match self.change_then_select(sql, 0).await? {
+            Some((1.., selected)) => (Written::Done(body.id.clone()), readings_after(selected.first(), then)),
+            _ => (Written::Conflict, Vec::new()),
+        })
+    }
+
+    async fn write_many(
+        &mut self,
+        swaps: &[Swap],
+        then: &[String],
+    ) -> Result<(Vec<Result<Written, StoreError>>, Vec<Reading>), StoreError> {
+        let replacements = swaps.iter().map(|it| Some((it.key.as_str(), it.expected.as_deref()?, &it.body)));
+        let write = match replacements.collect::<Option<Vec<_>>>() {
+            Some(records) => batch::replace_sql(&self.name, &records, true),
+            None => {
+                batch::create_sql(&self.name, swaps.iter().map(|it| (it.key.as_str(), &it.body)).collect())
             }
-            Err(error) if is_conflict(&error) => return Ok((Written::Conflict, Vec::new())),
-            Err(error) => return Err(of_statement(error)),
         };
-        let mut rows = Vec::new();
-        loop {
-            match results.try_next().await {
-                Ok(Some(Either::Right(row))) => rows.push(<Row as FromRow<'_, MySqlRow>>::from_row(&row)?),
-                Ok(Some(Either::Left(_))) => {}
-                Ok(None) => return Ok((written, readings(rows, then).unwrap_or_default())),
-                // A refusal of the read must not pass for one of the write.
-                Err(error) if number(&error).is_some() => return Ok((written, Vec::new())),
-                Err(error) => return Err(error.into()),
-            }
+        let mut sql = format!("SET {APPLIED} = 0; {write}; SELECT CAST({APPLIED} AS SIGNED)");
+        if !then.is_empty() {
+            sql = format!("{sql}; {}", self.select_sql(then));
         }
+        let done = if self.is_sendable(&sql) { self.change_then_select(sql, 1).await? } else { None };
+        let Some((changed, selected)) = done else {
+            return Err(StoreError::refused(ErrorKind::Other, "these writes cannot share a statement"));
+        };
+        let noted = selected.first().and_then(|rows| <(i64,)>::from_row(rows.first()?).ok());
+        let bodies: Vec<&Body> = swaps.iter().map(|it| &it.body).collect();
+        let written = batch::results(&bodies, changed, noted.map(|(noted,)| noted))?;
+        Ok((written.into_iter().map(Ok).collect(), readings_after(selected.get(1), then)))
     }
 
     async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
@@ -320,22 +371,9 @@ impl RecordStore for Table {
             let (first, second) = records.split_at(records.len() / 2);
             return Ok(self.replace_many(first).await? + self.replace_many(second).await?);
         }
-        let keys: Vec<String> = records.iter().map(|record| literal(&record.key)).collect();
-        let by_name = |value: fn(&Replacement) -> String| {
-            let arms =
-                keys.iter().zip(records).map(|(key, record)| format!("WHEN {key} THEN {} ", value(record)));
-            format!("CASE name {}END", arms.collect::<String>())
-        };
-        // On a small table the server would rather scan, and lock every row.
-        let sql = format!(
-            "UPDATE `{}` FORCE INDEX (PRIMARY) SET body = {}, version = {} WHERE name IN ({}) AND version = {}",
-            self.name,
-            by_name(|record| literal(&record.body.bytes)),
-            by_name(|record| literal(&record.body.id)),
-            keys.join(", "),
-            by_name(|record| literal(&record.expected)),
-        );
-        self.change(sql, None).await
+        let records: Vec<_> =
+            records.iter().map(|it| (it.key.as_str(), it.expected.as_str(), &it.body)).collect();
+        self.change(batch::replace_sql(&self.name, &records, false), None).await
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {

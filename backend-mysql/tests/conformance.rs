@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{
-    Fault, FaultInjector, Harness, LossyServer, OverTcp, StartLossyServer, main as suite,
+    Fault, FaultInjector, Harness, LossyServer, OverTcp, StartLossyServer, StartTroubledServer, Trouble,
+    TroubledServer, main as suite,
 };
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_mysql::{MysqlConfig, Namespace, SslMode, schema_sql};
@@ -16,6 +17,8 @@ use leasehold_testkit::{Deployments, Tier};
 
 #[path = "harness/lossy.rs"]
 mod lossy;
+#[path = "harness/troubled.rs"]
+mod troubled;
 
 static SERVER: LazyLock<RwLock<MysqlServer>> = LazyLock::new(|| {
     let stock_limit = endurance::is_requested().then(|| "--max-connections=151".to_owned());
@@ -96,6 +99,12 @@ impl Harness for Mysql {
 
     fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
         Ok(Box::pin(async { Ok(Box::new(lossy::Unflushed::start()?) as Box<dyn LossyServer>) }))
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        Ok(Box::pin(
+            async move { Ok(Box::new(troubled::Troubled::start(trouble)) as Box<dyn TroubledServer>) },
+        ))
     }
 
     fn control(&self) -> &dyn ServerControl {

@@ -1,6 +1,6 @@
 //! Records as objects, whose version is the ETag and whose clock is the `Date` header.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use leasehold_backend_common::examine::clock_offset;
 use leasehold_core::{Diagnosis, Finding};
@@ -21,6 +21,11 @@ pub type Symptom = (&'static Diagnosis, &'static str);
 pub trait Bucket: Sync {
     /// The directory of the objects.
     fn prefix(&self) -> &str;
+
+    /// How old the time in a `Date` header can be.
+    fn clock_resolution(&self) -> Duration {
+        CLOCK_RESOLUTION
+    }
 
     /// Fetches temporary keys before the first request, and returns whether there are any to fetch.
     async fn fetch_keys(&self) -> Result<bool, StoreError> {
@@ -67,7 +72,7 @@ pub async fn examine(
     for object in objects {
         let asked = SystemTime::now();
         let (_, reply) = bucket.get(&object).await?;
-        offset = clock_offset(reply.date()?, asked - CLOCK_RESOLUTION, SystemTime::now());
+        offset = clock_offset(reply.date()?, asked - bucket.clock_resolution(), SystemTime::now());
         replies.push((object, reply));
     }
     let findings = symptoms.iter().filter_map(|(diagnosis, header)| {

@@ -122,20 +122,20 @@ pub(crate) fn native(op: &'static str, does: Does, error: sqlx::Error) -> Backen
             let (kind, message) = judge(said);
             // why: a statement that answers an error was rolled back, unless the session ended with it, or somebody
             // cancelled it, perhaps while its commit was under way. A session that was ended because it was idle has
-            // not begun with it.
+            // not begun with it. The last two codes say that the outcome is unknown.
             let is_rolled_back = match said.code() {
                 "57P05" => true,
-                "57014" | "08P01" => false,
+                "57014" | "08P01" | "08007" | "40003" => false,
                 _ => !is_fatal(said),
             };
             (kind, if is_rolled_back { Effect::None } else { does.unanswered() }, message)
         }
         None => match &error {
+            // The login has shown that the server speaks it.
             sqlx::Error::Protocol(_) => (
-                ErrorKind::Other,
+                ErrorKind::Unavailable,
                 does.unanswered(),
-                "the response does not follow the PostgreSQL protocol: is this a PostgreSQL server?"
-                    .to_owned(),
+                "the response does not follow the PostgreSQL protocol; the client reconnects".to_owned(),
             ),
             sqlx::Error::ColumnDecode { .. } | sqlx::Error::ColumnNotFound(_) | sqlx::Error::Decode(_) => {
                 (ErrorKind::Corrupt, does.unanswered(), STRANGE_TABLES.to_owned())
@@ -152,6 +152,10 @@ pub(crate) fn native(op: &'static str, does: Does, error: sqlx::Error) -> Backen
 
 const STRANGE_TABLES: &str = "the tables of leasehold are not as expected: something altered their columns. Inspect them, or run \
      `leasehold init` with another namespace";
+
+/// The classes and codes that the same statement meets again: bad data, a bad statement, a fixed limit of the server, a
+/// refusal by a fence's trigger, and a caller's transaction that has failed.
+const PERMANENT: [&str; 5] = ["22", "42", "54", "LH", "25P02"];
 
 /// What a server's error means: kind, and what to do.
 fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
@@ -224,7 +228,10 @@ fn judge(error: &PgDatabaseError) -> (ErrorKind, String) {
         _ if code.starts_with("08") => {
             (Unavailable, format!("the connection to the server failed ({code}: {detail}); retry"))
         }
-        _ => (Other, format!("the server answers {code}: {detail}")),
+        _ => {
+            let is_permanent = PERMANENT.iter().any(|class| code.starts_with(class));
+            (if is_permanent { Other } else { Unavailable }, format!("the server answers {code}: {detail}"))
+        }
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::join;
 use leasehold_core::backend::Rival;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseName, Mode, Semaphore, Token,
@@ -117,14 +118,18 @@ impl Call<'_> {
         let keys: Vec<String> =
             rival.filter(|_| is_batched).map(key).into_iter().chain([META.to_owned()]).collect();
         let (true, mut raw) = self.apply_then(seen, write, &keys).await? else { return Ok(None) };
-        if raw.is_empty() {
-            raw = self.read_many(keys).await?;
-        }
+        let spares_connections = self.client.options.has_connection_limit && self.client.pool.idle() < 2;
+        // As part of this call, which would otherwise queue anew with a grant in hand. The caller's own look reports an error.
+        let (mut beside, apart) = (self.clone(), Vec::from_iter(rival.filter(|_| !is_batched).map(key)));
+        let missing = if raw.is_empty() { keys } else { Vec::new() };
+        let (missing, apart) = (self.read_many(missing), Box::pin(beside.read_many(apart)));
+        let (missing, apart) = match spares_connections {
+            true => (Ok(missing.await?), apart.await),
+            false => join(missing, apart).await,
+        };
+        raw.extend(missing?);
         let meta = self.meta_from(raw.pop()).await?;
-        if let (Some(rival), false) = (rival, is_batched) {
-            // As part of this call, which would otherwise queue anew with a grant in hand. The caller's own look reports an error.
-            raw = self.read_many(vec![key(rival)]).await.unwrap_or_default();
-        }
+        raw.extend(apart.unwrap_or_default());
         let is_unrivalled = match rival.filter(|_| !raw.is_empty()) {
             None => false,
             Some(Rival::Lock(name)) => {
@@ -157,12 +162,7 @@ impl Call<'_> {
         request: &AcquireRequest,
     ) -> Result<Result<(State, Option<Meta>), Contention>, BackendError> {
         let (client, name) = (self.client, &request.name);
-        // The floor comes last: it then covers every record that was deleted before the lease was read.
-        let mut keys = client.state_keys(name);
-        keys.extend((keys.len() < client.options.keys_per_read).then(|| META.to_owned()));
-        let mut raw = self.read_many(keys).await?.into_iter();
-        let state = self.state(name, &mut raw)?;
-        let fresh = raw.next().map(|raw| self.decode_meta(Some(raw))).transpose()?;
+        let (state, fresh) = self.read_for(request).await?;
         if let Some(token) = state.lease.vanished
             && let Some(ttl) = self.wait_out(name, token, fresh).await?
         {
@@ -178,6 +178,35 @@ impl Call<'_> {
             None if may_miss_pause => Ok((state, Some(self.read_meta().await?))),
             None => Ok((state, fresh)),
         })
+    }
+
+    /// The name, and `meta` if that takes no further request and is proven.
+    async fn read_for(&mut self, request: &AcquireRequest) -> Result<(State, Option<Meta>), BackendError> {
+        let client = self.client;
+        // Readers adopt a token before its last check, so its floor must be current.
+        let may_glance = self.is_first_try() && request.mode != Mode::Shared && !request.is_joint;
+        loop {
+            // The floor comes last: it then covers every record that was deleted before the lease was read.
+            let mut keys = client.state_keys(&request.name);
+            keys.extend((keys.len() < client.options.keys_per_read).then(|| META.to_owned()));
+            let raw = if may_glance { self.glance_many(keys).await } else { self.read_many(keys).await };
+            let mut raw = raw?.into_iter();
+            let state = self.state(&request.name, &mut raw)?;
+            let meta = raw.next().map(|raw| self.decode_meta(Some(raw))).transpose()?;
+            let lease = &state.lease;
+            // The write checks only the lease record, so the floor counts as a cached one. A waiter's refusal is a poll.
+            let needs_no_proof = || match state.refusal(&request.claim()) {
+                _ if lease.vanished.is_some() => false,
+                Some(_) => state.has_entry_of(&request.owner),
+                None => lease.live().is_none() && meta.is_none_or(|meta| meta == *client.meta.lock()),
+            };
+            if lease.slot.timing.is_unproven && needs_no_proof() {
+                return Ok((state, None));
+            }
+            if self.may_rely_on(lease.slot.timing) {
+                return Ok((state, meta));
+            }
+        }
     }
 
     /// Ends an acquire whose grant was checked against `meta`. It `is_sole` if its release frees the name.

@@ -92,11 +92,10 @@ impl RecordBackend {
         S: RecordStore,
         F: Future<Output = Result<S, StoreError>> + Send + 'static,
     {
-        if options.keys_per_read.min(options.keys_per_write) == 0
+        if options.keys_per_read.min(options.keys_per_write).min(options.calls_per_request) == 0
             || !(1..=1024).contains(&options.connections)
         {
-            let message =
-                "keys_per_read and keys_per_write must be at least 1, and connections between 1 and 1024";
+            let message = "keys_per_read, keys_per_write and calls_per_request must be at least 1, and connections between 1 and 1024";
             // why: nothing was sent.
             return Err(BackendError::new(
                 ErrorKind::ConfigInvalid,

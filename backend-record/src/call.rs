@@ -10,14 +10,16 @@ use leasehold_core::{
 };
 use parking_lot::Mutex;
 
+use crate::combine::Combiner;
 use crate::error::StoreError;
+use crate::exchange::{Answer, Exchange, Proof};
 use crate::expiry::{Sightings, Timing};
 use crate::format::{self, Data, META, Meta, MetaAndPauses};
 use crate::known_pauses::Pauses;
 use crate::line::{Lines, PATIENCE, Turn};
 use crate::options::Options;
 use crate::pool::{self, Connect, Connection, Does, Lane, Pool, Reply};
-use crate::store::{Foreign, Written};
+use crate::store::{Foreign, Reading, Swap, Written};
 use crate::watch::Watch;
 
 /// Each conflict means that another client has made progress, so a call retries: for the timeout of a request, and within
@@ -40,6 +42,7 @@ pub(crate) struct Client {
     pub(crate) profile: Profile,
     pub(crate) context: BackendContext,
     pub(crate) pool: Arc<Pool>,
+    combiner: Arc<Combiner>,
     pub(crate) sightings: Mutex<Sightings>,
     /// As it was last read. A grant that relies on it is checked afterwards.
     pub(crate) meta: Mutex<Meta>,
@@ -51,8 +54,10 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(options: Options, context: BackendContext, connect: Connect) -> Self {
+        let pool = Pool::new(Arc::clone(&connect), context.clone(), &options);
         Client {
-            pool: Pool::new(Arc::clone(&connect), context.clone(), &options),
+            combiner: Combiner::new(&pool, &context, &options),
+            pool,
             id: leasehold_core::unique_u64() as u32,
             meta: Mutex::default(),
             pauses: Mutex::default(),
@@ -86,6 +91,7 @@ impl Client {
             requests: 0,
             reads: Does::Read,
             flush: Flush::None,
+            proves_all: false,
             op,
             name,
             effect: Effect::None,
@@ -142,6 +148,13 @@ pub(crate) struct Raw {
     pub(crate) foreign: Option<Foreign>,
 }
 
+impl Raw {
+    fn new(key: &str, reading: Reading, sent: BootTime, replied: BootTime) -> Self {
+        let timing = Timing { sent, replied, store_us: reading.now_us, is_unproven: reading.is_unproven };
+        Raw { key: key.to_owned(), found: reading.found, timing, foreign: reading.foreign }
+    }
+}
+
 /// A decoded record. Change `data` and pass it to [`Call::swap`].
 pub(crate) struct Slot<T> {
     pub(crate) key: String,
@@ -185,6 +198,8 @@ pub(crate) struct Call<'a> {
     requests: u32,
     reads: Does,
     flush: Flush,
+    /// Even a [glance](Call::glance_many) is proven.
+    proves_all: bool,
     op: &'static str,
     name: Option<&'a LeaseName>,
     effect: Effect,
@@ -296,11 +311,43 @@ impl Call<'_> {
             }
             result => result,
         };
+        self.note_request(does, result.as_ref().err());
+        result
+    }
+
+    fn note_request(&mut self, does: Does, error: Option<&StoreError>) {
         self.count_request();
-        if does == Does::Write && !result.as_ref().is_err_and(StoreError::is_refusal) {
+        if does == Does::Write && !error.is_some_and(StoreError::is_refusal) {
             self.effect = Effect::Unknown;
         }
-        result
+    }
+
+    /// Sends `exchange`, in one request with those of other calls if all connections are in use.
+    async fn exchange(&mut self, exchange: &Arc<Exchange>) -> Result<Answer, BackendError> {
+        let Client { combiner, context, .. } = self.client;
+        let does = if exchange.swap.is_some() { Does::Write } else { self.reads };
+        let under_way = combiner.begin(self.priority);
+        let shared = match under_way.is_some() && combiner.takes(exchange, does) {
+            true => Box::pin(combiner.send(exchange, self.priority, self.began, does)).await,
+            false => None,
+        };
+        // Only a request of its own finds out what a denial means.
+        let result = match shared.filter(|result| !result.as_ref().is_err_and(StoreError::is_denial)) {
+            Some(result) => {
+                self.note_request(does, result.as_ref().err());
+                result
+            }
+            None => {
+                let (asked, clock) = (Arc::clone(exchange), Arc::clone(context.clock()));
+                self.request(does, move |store| {
+                    let (exchange, sent) = (Arc::clone(&asked), clock.now());
+                    Box::pin(async move { exchange.send(store, sent).await })
+                })
+                .await
+            }
+        };
+        combiner.note(exchange, &result);
+        result.map_err(|error| self.failed(error))
     }
 
     pub(crate) fn is_of_holder(&self) -> bool {
@@ -346,62 +393,65 @@ impl Call<'_> {
         self.flush != Flush::NextRead
     }
 
+    /// Whether a decision that no write checks may rest on that read. If not, the caller must read again, and gets a proof.
+    pub(crate) fn may_rely_on(&mut self, read: Timing) -> bool {
+        self.proves_all |= read.is_unproven;
+        !read.is_unproven
+    }
+
     /// Reads any number of records, in concurrent requests if one is not enough. If the last key is `meta`, it is read no
     /// earlier than the others.
     pub(crate) async fn read_many(&mut self, keys: Vec<String>) -> Result<Vec<Raw>, BackendError> {
+        self.read_with(keys, Proof::Current).await
+    }
+
+    /// As [`Call::read_many`], but a former primary may answer. Use it only for a poll, or if a compare-and-swap of that record
+    /// follows. Any other decision must first ask [`Call::may_rely_on`].
+    pub(crate) async fn glance_many(&mut self, keys: Vec<String>) -> Result<Vec<Raw>, BackendError> {
+        let mut raw =
+            self.read_with(keys, if self.proves_all { Proof::Current } else { Proof::None }).await?;
+        let is_unproven = raw.iter().any(|one| one.timing.is_unproven);
+        raw.iter_mut().for_each(|one| one.timing.is_unproven = is_unproven);
+        Ok(raw)
+    }
+
+    async fn read_with(&mut self, mut keys: Vec<String>, proof: Proof) -> Result<Vec<Raw>, BackendError> {
         let Options { keys_per_read, connections, .. } = self.client.options;
         self.flush =
             if self.flush == Flush::NextRead && keys.len() == 1 { Flush::LastRead } else { Flush::None };
         if keys.len() <= keys_per_read {
-            return self.read_once(&keys).await;
+            return self
+                .read_once(keys, if self.flush == Flush::LastRead { Proof::Durable } else { proof })
+                .await;
         }
-        let (keys, meta) =
-            keys.split_at(keys.len() - usize::from(keys.last().is_some_and(|key| key == META)));
+        let meta = Vec::from_iter(keys.pop_if(|key| key == META));
         let mut raw = Vec::with_capacity(keys.len() + 1);
         for round in keys.chunks(keys_per_read.saturating_mul(connections)) {
             let mut reads = Vec::new();
             for keys in round.chunks(keys_per_read) {
                 let mut call = self.clone();
-                reads.push(async move { call.read_once(keys).await });
+                reads.push(async move { call.read_once(keys.to_vec(), proof).await });
             }
             raw.extend(try_join_all(reads).await?.into_iter().flatten());
             self.count_request();
         }
-        raw.extend(self.read_once(meta).await?);
+        raw.extend(self.read_once(meta, proof).await?);
         Ok(raw)
     }
 
     /// Reads in the order of `keys`, or from one snapshot.
-    async fn read_once(&mut self, keys: &[String]) -> Result<Vec<Raw>, BackendError> {
+    async fn read_once(&mut self, keys: Vec<String>, proof: Proof) -> Result<Vec<Raw>, BackendError> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
-        let (keys, context) = (Arc::<[String]>::from(keys), self.client.context.clone());
-        let (asked, clock) = (Arc::clone(&keys), Arc::clone(context.clock()));
-        let waits_for_flush = self.flush == Flush::LastRead;
-        let (sent, readings) = self
-            .send(self.reads, move |store| {
-                let (keys, sent) = (Arc::clone(&asked), clock.now());
-                Box::pin(async move {
-                    match waits_for_flush {
-                        true => Ok((sent, vec![store.read_durably(&keys[0]).await?])),
-                        false => Ok((sent, store.read_many(&keys).await?)),
-                    }
-                })
-            })
-            .await?;
-        if readings.len() != keys.len() {
-            return Err(self.error(ErrorKind::Other, "the store did not return one reading per key"));
-        }
+        let exchange = Arc::new(Exchange { swap: None, keys, proof });
+        let Answer { sent, readings, .. } = self.exchange(&exchange).await?;
         let mut sightings = self.client.sightings.lock();
         // Read under the lock, so that replies are noted in order.
-        let replied = context.now();
-        let raw = keys.iter().zip(readings).map(|(key, reading)| {
-            let timing = Timing { sent, replied, store_us: reading.now_us };
-            sightings.note_clock(timing);
-            Raw { key: key.clone(), found: reading.found, timing, foreign: reading.foreign }
-        });
-        Ok(raw.collect())
+        let replied = self.client.context.now();
+        let raw =
+            exchange.keys.iter().zip(readings).map(|(key, reading)| Raw::new(key, reading, sent, replied));
+        Ok(raw.inspect(|raw| sightings.note_clock(raw.timing)).collect())
     }
 
     /// Decodes the next of the records that [`Call::read_many`] returned.
@@ -420,6 +470,12 @@ impl Call<'_> {
 
     pub(crate) async fn read<T: Data>(&mut self, key: String) -> Result<Slot<T>, BackendError> {
         let raw = self.read_many(vec![key]).await?.pop();
+        self.decode(raw)
+    }
+
+    /// As [`Call::glance_many`].
+    pub(crate) async fn glance<T: Data>(&mut self, key: String) -> Result<Slot<T>, BackendError> {
+        let raw = self.glance_many(vec![key]).await?.pop();
         self.decode(raw)
     }
 
@@ -464,28 +520,15 @@ impl Call<'_> {
         }
         let (write_id, effect, context) = (body.id.clone(), self.effect, &self.client.context);
         let sent = context.now();
-        let write = Arc::new((slot.key.clone(), slot.version.clone(), body, then.to_vec()));
-        let written = self.send(Does::Write, move |store| {
-            let write = Arc::clone(&write);
-            Box::pin(async move {
-                let (key, expected, body) = (write.0.as_str(), write.1.as_deref(), &write.2);
-                match &write.3[..] {
-                    [] => store.write(key, expected, body).await.map(|written| (written, Vec::new())),
-                    [then] => {
-                        let (written, reading) = store.write_then_read(key, expected, body, then).await?;
-                        Ok((written, Vec::from_iter(reading)))
-                    }
-                    then => store.write_then_read_many(key, expected, body, then).await,
-                }
-            })
-        });
-        if let (Written::Done(version), mut readings) = written.await? {
+        let swap = Some(Swap { key: slot.key.clone(), expected: slot.version.clone(), body });
+        let exchange = Arc::new(Exchange { swap, keys: then.to_vec(), proof: Proof::Current });
+        if let Answer { written: Some(Written::Done(version)), mut readings, .. } =
+            self.exchange(&exchange).await?
+        {
             (slot.version, slot.write_id) = (Some(version), write_id);
             readings.truncate(if readings.len() == then.len() { then.len() } else { 0 });
-            let raw = then.iter().zip(readings).map(|(key, reading)| {
-                let timing = Timing { sent, replied: context.now(), store_us: reading.now_us };
-                Raw { key: key.clone(), found: reading.found, timing, foreign: reading.foreign }
-            });
+            let raw =
+                then.iter().zip(readings).map(|(key, reading)| Raw::new(key, reading, sent, context.now()));
             return Ok((true, raw.collect()));
         }
         self.effect = effect;
@@ -526,12 +569,12 @@ impl Call<'_> {
     ) -> Result<R, BackendError> {
         self.forget_conflicts();
         loop {
-            let mut slot = self.read(key.clone()).await?;
+            let mut slot = self.glance(key.clone()).await?;
             let (result, update) = change(&mut slot);
             let is_done = match update {
                 Update::Write => self.swap(&mut slot).await?,
-                Update::Keep => self.vouch_for_read(),
-                Update::Refuse => true,
+                Update::Keep => self.vouch_for_read() && self.may_rely_on(slot.timing),
+                Update::Refuse => self.may_rely_on(slot.timing),
             };
             if is_done {
                 return Ok(result);

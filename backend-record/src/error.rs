@@ -88,6 +88,14 @@ impl StoreError {
             && (!self.is_refusal() || self.kind == ErrorKind::Unavailable)
     }
 
+    /// Whether a working store has declined the request, perhaps for the sake of only one of its records.
+    pub(crate) fn may_concern_one_record(&self) -> bool {
+        self.is_refusal()
+            && !self.ends_connection()
+            && !matches!(self.kind, ErrorKind::Timeout | ErrorKind::Closed)
+            && self.cause != Some(Cause::Rejected)
+    }
+
     /// Whether a permission is missing, or the client is rejected and has yet to find that out.
     pub(crate) fn is_denial(&self) -> bool {
         self.kind == ErrorKind::PermissionDenied && self.is_refusal() && self.cause.is_none()

@@ -25,6 +25,8 @@ pub(crate) struct Timing {
     pub(crate) sent: BootTime,
     pub(crate) replied: BootTime,
     pub(crate) store_us: u64,
+    /// It may be a former primary's. That can only make a sighting's grant end later.
+    pub(crate) is_unproven: bool,
 }
 
 struct Sighting {

@@ -204,6 +204,12 @@ impl Call<'_> {
         self.judge(name, raw)
     }
 
+    /// As [`Call::glance_many`].
+    pub(crate) async fn glance_at(&mut self, name: &LeaseName) -> Result<Seen, BackendError> {
+        let raw = self.glance_many(vec![Lease::key(name)]).await?.pop();
+        self.judge(name, raw)
+    }
+
     /// Applies `write` if the record is unchanged, and returns whether it did.
     pub(crate) async fn apply(&mut self, seen: &mut Seen, write: Write) -> Result<bool, BackendError> {
         Ok(self.apply_then(seen, write, &[]).await?.0)
@@ -239,7 +245,7 @@ impl Call<'_> {
         let Lease { token: last, owner, .. } = &seen.slot.data;
         let is_repeat = owner.is_none() && last.is_some_and(|last| Some(last.0) == token);
         match write {
-            Write::Nothing if is_repeat => Ok(self.vouch_for_read()),
+            Write::Nothing => Ok((!is_repeat || self.vouch_for_read()) && self.may_rely_on(seen.slot.timing)),
             write => self.apply(seen, write).await,
         }
     }
@@ -273,7 +279,7 @@ impl Call<'_> {
             version: Some(version),
             write_id: String::new(),
             data: Lease { token: Some(StoredToken(token)), ..Lease::default() },
-            timing: Timing { sent: now, replied: now, store_us: 0 },
+            timing: Timing { sent: now, replied: now, store_us: 0, is_unproven: false },
         };
         let (name, readers) = (claim.name.clone(), ReaderList::default());
         Some(Seen { name, slot, record: None, readers, keeps_readers: false, now, vanished: None })
@@ -287,7 +293,7 @@ impl Call<'_> {
             return Ok(Released::Released);
         }
         loop {
-            let mut seen = self.look(&request.claim.name).await?;
+            let mut seen = self.glance_at(&request.claim.name).await?;
             let (released, write) = seen.readers.release(seen.record.clone(), request, seen.now);
             // The write of an abandoned acquire may be in flight, or the renewal of a reader that has expired. A new version
             // makes it conflict (I7, I8).

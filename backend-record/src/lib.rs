@@ -15,7 +15,9 @@ mod acquire;
 mod admin;
 mod backend;
 mod call;
+mod combine;
 mod error;
+mod exchange;
 mod expiry;
 mod fenced;
 mod finish;
@@ -49,5 +51,5 @@ pub use leasehold_core::async_trait;
 pub use options::{Guarantees, Options};
 pub use store::{
     Body, Change, Changes, Foreign, Holder, KEY_BYTES_MAX, KeyChanges, Listing, Reading, RecordStore,
-    Replacement, Written,
+    Replacement, Swap, Written,
 };

@@ -83,15 +83,15 @@ impl Mailboxes {
     pub(crate) async fn look(&mut self, call: &mut Call<'_>, name: &LeaseName) -> Result<Seen, BackendError> {
         self.slots.clear();
         if !self.is_open || !self.can_be_used() {
-            return call.look(name).await;
+            return call.glance_at(name).await;
         }
-        let mut raw = match call.read_many([&[Lease::key(name)], &self.keys[..]].concat()).await {
+        let mut raw = match call.glance_many([&[Lease::key(name)], &self.keys[..]].concat()).await {
             Ok(raw) => raw.into_iter(),
             Err(error) if error.is_retryable() => return Err(error),
             // A role may have access to the lease record only.
             Err(_) => {
                 self.keys.clear();
-                return call.look(name).await;
+                return call.glance_at(name).await;
             }
         };
         let seen = call.judge(name, raw.next())?;

@@ -58,7 +58,7 @@ impl RecordWatcher {
     /// The positions in `held` of the grants that have ended.
     async fn ended(&self) -> Result<Vec<usize>, BackendError> {
         let mut call = self.poller.client.call("watch", None).polling();
-        let raw = call.read_many(self.held.iter().map(|(name, _)| Lease::key(name)).collect()).await?;
+        let raw = call.glance_many(self.held.iter().map(|(name, _)| Lease::key(name)).collect()).await?;
         let mut ended = Vec::new();
         for (at, ((name, held), raw)) in self.held.iter().zip(raw).enumerate() {
             let seen = call.judge(name, Some(raw))?;

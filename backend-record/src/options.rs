@@ -49,6 +49,10 @@ pub struct Options {
     /// The most records in one [`RecordStore::replace_many`](crate::RecordStore::replace_many). Default: 1, which renews each
     /// lease by itself.
     pub keys_per_write: usize,
+    /// The most calls that share a request, if they would otherwise wait for a connection. Their reads become one
+    /// [`RecordStore::read_many`](crate::RecordStore::read_many) of up to `keys_per_read` keys, and their writes one
+    /// [`RecordStore::write_many`](crate::RecordStore::write_many). Default: 1.
+    pub calls_per_request: usize,
     /// The largest record. All fenced values of a name share one, and take a third more than their size. Default: 1.5 MiB.
     pub record_bytes_max: usize,
     /// The shortest TTL. Default: 100 ms.
@@ -101,6 +105,7 @@ impl Options {
             queue_max: 64,
             keys_per_read: 1,
             keys_per_write: 1,
+            calls_per_request: 1,
             record_bytes_max: 3 << 19,
             ttl_min: Duration::from_millis(100),
             op_timeout: Duration::from_secs(2),

@@ -61,6 +61,8 @@ impl Lane {
 
 /// A request's turn, and a poll's share of the turns.
 type Admission = (Turn, Option<OwnedSemaphorePermit>);
+/// When a request's exchange or the current round trip of its login began. `None` while it waits for its turn.
+pub(crate) type StartedAt = Arc<Mutex<Option<BootTime>>>;
 
 pub(crate) struct Pool {
     connect: Connect,
@@ -128,8 +130,7 @@ struct Request<F> {
     lane: Lane,
     does: Does,
     send: F,
-    /// When its exchange or the current round trip of its login began. `None` while it waits for its turn.
-    started_at: Mutex<Option<BootTime>>,
+    started_at: StartedAt,
     is_sent: AtomicBool,
 }
 
@@ -191,6 +192,12 @@ impl Pool {
         state.idle.len().saturating_sub(state.reserved)
     }
 
+    /// Whether a call's request would have to wait for its turn.
+    pub(crate) fn is_busy(&self, does: Does) -> bool {
+        self.turns[Lane::Calls as usize].free() == 0
+            || (does == Does::Poll && self.polls.available_permits() == 0)
+    }
+
     pub(crate) fn note_crowded(&self) {
         self.state.lock().crowded_until = self.context.now() + CROWDED_FOR;
     }
@@ -213,7 +220,7 @@ impl Pool {
             lane,
             does,
             send,
-            started_at: Mutex::new(None),
+            started_at: StartedAt::default(),
             is_sent: AtomicBool::new(false),
         });
         let (mut sender, mut receiver) = oneshot::channel();
@@ -246,6 +253,17 @@ impl Pool {
         result.as_mut().await;
         let result = result.take_output().and_then(Result::ok).unwrap_or_else(|| Err(stopped()));
         result.inspect(|_| self.context.restart_timeouts(self.context.now()))
+    }
+
+    /// Sends a request of calls from a task on the I/O thread, which has a [turn](Pool::turn).
+    pub(crate) async fn send_in_turn<T: Send + 'static>(
+        self: &Arc<Self>,
+        does: Does,
+        started_at: StartedAt,
+        send: impl for<'a> Fn(&'a mut Connection) -> Reply<'a, T> + Send + Sync + 'static,
+    ) -> Result<T, StoreError> {
+        let request = Request { lane: Lane::Calls, does, send, started_at, is_sent: AtomicBool::new(false) };
+        self.exchange(&Arc::new(request)).await
     }
 
     /// Awaits other tasks' calls, which end by themselves if the store is silent.
@@ -291,7 +309,12 @@ impl Pool {
     }
 
     /// `None` if the pool is closed.
-    async fn turn(self: Arc<Self>, priority: Priority, began: BootTime, does: Does) -> Option<Admission> {
+    pub(crate) async fn turn(
+        self: Arc<Self>,
+        priority: Priority,
+        began: BootTime,
+        does: Does,
+    ) -> Option<Admission> {
         let poll = if does == Does::Poll { Arc::clone(&self.polls).acquire_owned().await.ok() } else { None };
         Some((self.turns[Lane::of(priority) as usize].take(priority, began).await?, poll))
     }
@@ -512,6 +535,6 @@ impl Pool {
     }
 }
 
-fn stopped() -> StoreError {
+pub(crate) fn stopped() -> StoreError {
     StoreError::unknown(ErrorKind::Closed, "the backend's watchdog has stopped")
 }

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendError, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue, async_trait, queue_ticket,
+    BackendError, Claim, Contention, LeaseName, Mode, OwnerId, QueueEntry, WaitQueue, async_trait,
+    queue_ticket,
 };
 
 use crate::call::{Call, Client, Raw, Slot};
@@ -28,6 +29,11 @@ impl State {
         let (ticket, mode) = (queue_ticket(&claim.owner), claim.mode);
         let earlier = entries.iter().take_while(move |entry| entry.ticket() != ticket);
         earlier.filter(move |entry| entry.is_waiter() && conflicts(mode, entry.mode()))
+    }
+
+    pub(crate) fn has_entry_of(&self, owner: &OwnerId) -> bool {
+        let ticket = queue_ticket(owner);
+        self.queue.iter().flat_map(|queue| &queue.data.entries).any(|entry| entry.ticket() == ticket)
     }
 
     /// Whether the name is taken in a mode that excludes the claim.
@@ -91,8 +97,9 @@ impl Call<'_> {
         Ok(State { lease: lease?, queue })
     }
 
-    pub(crate) async fn read_state(&mut self, name: &LeaseName) -> Result<State, BackendError> {
-        let raw = self.read_many(self.client.state_keys(name)).await?;
+    /// As [`Call::glance_many`]. A wrong reading costs a waiter at most the time until its next poll or refresh.
+    pub(crate) async fn glance_at_state(&mut self, name: &LeaseName) -> Result<State, BackendError> {
+        let raw = self.glance_many(self.client.state_keys(name)).await?;
         self.state(name, &mut raw.into_iter())
     }
 
@@ -104,13 +111,19 @@ impl Call<'_> {
     ) -> Result<(), BackendError> {
         let ticket = queue_ticket(&claim.owner);
         loop {
+            let is_known = known.is_some();
             let mut queue = match known.take() {
                 Some(queue) => queue,
-                None => self.read(Queue::key(&claim.name)).await?,
+                None => self.glance(Queue::key(&claim.name)).await?,
             };
             let before = queue.data.entries.len();
             queue.data.entries.retain(|entry| entry.ticket() != ticket);
-            if queue.data.entries.len() == before || self.swap(&mut queue).await? {
+            let has_left = match queue.data.entries.len() == before {
+                // Most acquires have no entry, and one that is missed expires.
+                true => is_known || self.may_rely_on(queue.timing),
+                false => self.swap(&mut queue).await?,
+            };
+            if has_left {
                 return Ok(());
             }
         }
@@ -141,7 +154,7 @@ impl Client {
         let _turn = call.turn_at::<Queue>(claim).await?;
         let (ticket, lasts) = (queue_ticket(&claim.owner), ttl.saturating_add(self.options.tolerance()));
         loop {
-            let state = call.read_state(&claim.name).await?;
+            let state = call.glance_at_state(&claim.name).await?;
             let blocked_for = state.refusal(claim).and_then(|held| held.remaining).unwrap_or_default();
             let Some(mut queue) = state.queue else { return Ok(blocked_for) };
             let (store_us, entries) = (queue.timing.store_us, &mut queue.data.entries);

@@ -151,7 +151,7 @@ impl Call<'_> {
         answers: &mut [Option<Answer>],
     ) -> Result<Vec<Raw>, BackendError> {
         let keys: Vec<String> = renewals.iter().map(|renewal| Lease::key(&renewal.claim.name)).collect();
-        let mut records = self.read_many(keys.clone()).await?;
+        let mut records = self.glance_many(keys.clone()).await?;
         let (mut staged, mut writes) = (Vec::new(), Vec::new());
         for (at, (renewal, raw)) in renewals.iter().zip(&records).enumerate() {
             let Ok(mut seen) = self.judge(&renewal.claim.name, Some(raw.clone())) else { continue };
@@ -283,10 +283,13 @@ impl Call<'_> {
         let Some(first) = renewals.first() else { return Ok(Vec::new()) };
         let (name, mut has_conflicted) = (&first.claim.name, false);
         let mut mailboxes = Mailboxes::of(self, name, renewals.len());
-        loop {
+        'look: loop {
             let mut seen = mailboxes.look(self, name).await?;
             let mut answers = Vec::new();
             if seen.readers.group.is_none() {
+                if !self.may_rely_on(seen.slot.timing) {
+                    continue;
+                }
                 // The readers have ended, or the claims' mode is wrong.
                 for renewal in renewals {
                     answers.push(match seen.is_held_by(renewal.claim.owner) {
@@ -307,6 +310,7 @@ impl Call<'_> {
                     .filter(|it| it.countdown().1 == renewal.store_ttl)
                     .cloned();
                 answers.push(match self.decide(&mut seen, renewal)? {
+                    (_, Write::Nothing) if !self.may_rely_on(seen.slot.timing) => continue 'look,
                     (answer, Write::Nothing) => self.lost(&seen, renewal, answer),
                     (answer, put) => {
                         write = put;
@@ -323,7 +327,10 @@ impl Call<'_> {
             {
                 continue;
             }
-            if carried.is_some() && !renewed.is_empty() && !self.vouch_for_read() {
+            if carried.is_some()
+                && !renewed.is_empty()
+                && !(self.vouch_for_read() && self.may_rely_on(seen.slot.timing))
+            {
                 mailboxes.close();
                 continue;
             }
@@ -347,10 +354,15 @@ impl Call<'_> {
     /// `raw` is the record, if the batch has read it.
     async fn renew(&mut self, renewal: &Renewal, raw: Option<Raw>) -> Answer {
         let Claim { name, owner, .. } = &renewal.claim;
-        let mut seen = if raw.is_some() { self.judge(name, raw)? } else { self.look(name).await? };
+        let mut seen = if raw.is_some() { self.judge(name, raw)? } else { self.glance_at(name).await? };
         let (first_read_us, mut changes) = (seen.slot.timing.store_us, 0);
         loop {
             let (answer, write) = self.decide(&mut seen, renewal)?;
+            let is_ordinary = matches!(write, Write::Put(_)) && !seen.slot.data.is_pending;
+            if !is_ordinary && !self.may_rely_on(seen.slot.timing) {
+                seen = self.look(name).await?;
+                continue;
+            }
             let (Write::Put(new), Some(old)) = (&write, &seen.record) else {
                 return Ok(self.lost(&seen, renewal, answer));
             };
@@ -378,9 +390,10 @@ impl Call<'_> {
                 self.client.note_renewed(&seen.slot.key, renewal);
                 return Ok(answer);
             }
-            let write_id = seen.slot.write_id;
+            // The successor of an outdated version may be older than this call.
+            let (write_id, was_current) = (seen.slot.write_id, !seen.slot.timing.is_unproven);
             seen = self.look(name).await?;
-            changes += u32::from(seen.slot.write_id != write_id);
+            changes += u32::from(was_current && seen.slot.write_id != write_id);
         }
     }
 }

@@ -46,6 +46,8 @@ pub enum Change {
 /// | `read_many`, with `Options::keys_per_read` | fewer requests for waiters, readers and semaphores |
 /// | `replace_many`, with `Options::keys_per_write` | two requests for a batch of renewals |
 /// | `write_then_read`, and `write_then_read_many` beside `read_many` | two requests for an acquire |
+/// | `write_many`, with `Options::calls_per_request` | one request for many concurrent calls |
+/// | `read_unproven` | faster locks and polls, if it is costly to prove that a read is current |
 /// | `read_durably`, with `Options::has_early_visibility` | safety in a crash, if reads can return a write before its flush |
 /// | `incarnation` | the recovery delay, if a restart or a failover can lose acknowledged writes |
 /// | `is_crowded`; `is_overcrowded`, with `Options::has_connection_limit` | waiters that leave connections to others |
@@ -115,6 +117,36 @@ pub trait RecordStore: Send + 'static {
             readings.push(self.read(key).await?);
         }
         Ok(readings)
+    }
+
+    /// As [`read_many`](Self::read_many), without the proof that the server is still the primary. During a failover it may return
+    /// the records of a former primary, and writes that will be rolled back. Set [`Reading::is_unproven`] in each such reading.
+    ///
+    /// The backend calls it for polls, and for reads that a write will check. It decides nothing else by them, and repeats
+    /// the read instead. A later [`read`](Self::read) must include any write that this has shown, unless that was rolled back.
+    ///
+    /// # Errors
+    /// As [`read`](Self::read).
+    async fn read_unproven(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        self.read_many(keys).await
+    }
+
+    /// Makes the writes of up to [`Options::calls_per_request`](crate::Options::calls_per_request) calls, each as
+    /// [`write`](Self::write) does, and returns the result of each. One write's conflict must not stop the others. Their keys
+    /// differ, and they are all creates or all replacements.
+    ///
+    /// Then reads `then`, which may be empty, as [`write_then_read_many`](Self::write_then_read_many) does.
+    ///
+    /// # Errors
+    /// A failure of the whole request. After a [refusal](StoreError::refused) that keeps the connection, the backend sends each
+    /// write by itself, so none may have been applied.
+    async fn write_many(
+        &mut self,
+        swaps: &[Swap],
+        then: &[String],
+    ) -> Result<(Vec<Result<Written, StoreError>>, Vec<Reading>), StoreError> {
+        let _ = (swaps, then);
+        Err(StoreError::refused(ErrorKind::Unsupported, "this store cannot combine writes"))
     }
 
     /// As [`read`](Self::read), but returns a record only once its version is as durable as an acknowledged write. The backend
@@ -303,12 +335,14 @@ pub struct Reading {
     /// Set if another program has taken this lease since leasehold last wrote it. If leasehold never did, `found` has the
     /// version and no bytes.
     pub foreign: Option<Foreign>,
+    /// Set by [`RecordStore::read_unproven`] if a failover may have made this reading wrong.
+    pub is_unproven: bool,
 }
 
 impl Reading {
     /// A reading of `found`, a version and its bytes, at the store's time `now_us`. Never pass the client's time.
     pub fn new(found: Option<(String, Vec<u8>)>, now_us: u64) -> Self {
-        Reading { found, now_us, foreign: None }
+        Reading { found, now_us, foreign: None, is_unproven: false }
     }
 }
 
@@ -367,6 +401,18 @@ pub struct Replacement {
     pub key: String,
     /// The version that the record must have.
     pub expected: String,
+    /// The new record.
+    pub body: Body,
+}
+
+/// One write of [`RecordStore::write_many`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Swap {
+    /// The record's key.
+    pub key: String,
+    /// The version that the record must have, or `None` if it must be absent.
+    pub expected: Option<String>,
     /// The new record.
     pub body: Body,
 }

@@ -140,7 +140,7 @@ impl Turn {
             };
             // Only the lease is watched, so a waiter polls while others in the queue block a free name.
             self.poller.due((self.ahead + 1).min(most) * beside, !self.is_free).await;
-            let read = self.poller.client.call("waiter", Some(name)).polling().read_state(name).await;
+            let read = self.poller.client.call("waiter", Some(name)).polling().glance_at_state(name).await;
             let Ok(state) = read.inspect_err(|error| self.poller.failed(error)) else {
                 // The next attempt reports the error.
                 return self.poller.done(false);

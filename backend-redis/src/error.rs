@@ -56,7 +56,11 @@ pub(crate) fn code_and_detail(error: &RedisError) -> Option<(&str, &str)> {
 /// message nor as a source: servers print the arguments of a command that they do not know (I12).
 pub(crate) fn login_refused(op: &'static str, error: &RedisError) -> BackendError {
     /// What is looked for in the server's words.
-    const KNOWN: [&str; 4] = [
+    const KNOWN: [&str; 8] = [
+        "invalid password",
+        "invalid username-password",
+        "no password is set",
+        "wrong number of arguments",
         "max number of clients",
         "without any password configured",
         "unknown command",
@@ -71,17 +75,22 @@ pub(crate) fn login_refused(op: &'static str, error: &RedisError) -> BackendErro
             ErrorKind::PermissionDenied,
             "the server's access list forbids the login itself: grant the user +hello, or use protocol=resp2".to_owned(),
         ),
-        "ERR" | "NOPROTO" if detail == "unknown command" || code == "NOPROTO" || detail == "unsupported protocol" => (
+        "ERR" | "NOPROTO" if code == "NOPROTO" || matches!(detail, "unknown command" | "unsupported protocol" | "wrong number of arguments") => (
             ErrorKind::ConfigInvalid,
             "the server does not know the command that logs in (AUTH, or HELLO with protocol=resp3): it is too old, or the command was renamed"
                 .to_owned(),
         ),
+        // Proxies and old servers have no code for it.
+        _ if detail.starts_with("invalid") => {
+            let (kind, _, message) = judge("WRONGPASS", "", "");
+            (kind, message)
+        }
         _ if CODES.contains(&code) || !detail.is_empty() => {
             let (kind, _, message) = judge(code, detail, "");
             (kind, message)
         }
         _ => (
-            ErrorKind::PermissionDenied,
+            ErrorKind::Unavailable,
             "the server refuses the login; its reply may contain the password and is not shown. Check the \
              server log"
                 .to_owned(),
@@ -195,7 +204,7 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
             none,
             "the server has reached its limit of connections (maxclients); nothing was changed. Raise maxclients, or close other clients".to_owned(),
         ),
-        "ERR" if in_script("without any password configured") => (
+        "ERR" if in_script("without any password configured") || in_script("no password is set") => (
             ErrorKind::PermissionDenied,
             none,
             "a password was given, and the server's default user has none: take it out of the store URL, or name the user"
@@ -231,7 +240,7 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
             format!("the server lacks a command or protocol that leasehold needs ({detail}): it was renamed or disabled, a proxy does not forward it, or the server is older than Redis 6.2"),
         ),
         // A script may have written before this.
-        _ => (ErrorKind::Other, Effect::Unknown, format!("the server answers {code}: {detail}")),
+        _ => (ErrorKind::Unavailable, Effect::Unknown, format!("the server answers {code}: {detail}")),
     }
 }
 
@@ -350,15 +359,35 @@ mod tests {
 
     const SCRIPT: &str = "local a = 1\nredis.call('PEXPIRE', KEYS[1], 5)\n";
 
-    fn error(line: &str) -> BackendError {
+    fn reply(line: &str) -> RedisError {
         let value = redis::parse_redis_value(format!("-{line}\r\n").as_bytes()).expect("a reply");
-        let error = value.extract_error().expect_err("an error");
-        native("acquire", Does::Write, SCRIPT, error)
+        value.extract_error().expect_err("an error")
+    }
+
+    fn error(line: &str) -> BackendError {
+        native("acquire", Does::Write, SCRIPT, reply(line))
+    }
+
+    #[test]
+    fn only_listed_refusals_of_a_login_are_permanent() {
+        use ErrorKind::{ConfigInvalid, PermissionDenied, Unavailable};
+        for (line, kind, word) in [
+            ("WRONGPASS invalid username-password pair", PermissionDenied, "check both"),
+            ("ERR invalid password", PermissionDenied, "check both"),
+            ("ERR Client sent AUTH, but no password is set", PermissionDenied, "take it out"),
+            ("ERR wrong number of arguments for 'auth' command", ConfigInvalid, "too old"),
+            ("ERR the directory of users is away", Unavailable, "not shown"),
+            ("TRYAGAIN later", Unavailable, "not shown"),
+        ] {
+            let error = login_refused("connect", &reply(line));
+            assert_eq!((error.kind(), error.effect()), (kind, Effect::None), "{line}: {error}");
+            assert!(error.message().contains(word), "{line}: {error}");
+        }
     }
 
     #[test]
     fn answers_have_kind_effect_and_advice() {
-        use ErrorKind::{ConfigInvalid, Corrupt, Other, PermissionDenied, Unavailable};
+        use ErrorKind::{ConfigInvalid, Corrupt, PermissionDenied, Unavailable};
         for (line, kind, effect, word) in [
             ("WRONGPASS invalid username-password pair", PermissionDenied, Effect::None, "password"),
             ("NOAUTH Authentication required.", PermissionDenied, Effect::None, "login"),
@@ -405,7 +434,7 @@ mod tests {
             ),
             ("ERR This instance has cluster support disabled", ConfigInvalid, Effect::None, "redis://"),
             ("DENIED Redis is running in protected mode", PermissionDenied, Effect::None, "protected"),
-            ("ERR something new", Other, Effect::Unknown, "something new"),
+            ("ERR something new", Unavailable, Effect::Unknown, "something new"),
         ] {
             let error = error(line);
             assert_eq!((error.kind(), error.effect()), (kind, effect), "{line}: {error}");
@@ -434,7 +463,7 @@ mod tests {
                 ErrorKind::PermissionDenied,
                 "ERR",
             ),
-            ("attempt to index a nil value", ErrorKind::Other, "ERR"),
+            ("attempt to index a nil value", ErrorKind::Unavailable, "ERR"),
         ] {
             let line = format!("ERR Error running script (call to f_1f2e): @user_script:14: {line}");
             let error = error(&line);

@@ -134,7 +134,7 @@ impl bucket::Bucket for Bucket {
         match (put.ok().and_then(|put| put.e_tag), reply.status.as_u16(), reply.code.as_str()) {
             (Some(e_tag), ..) => Ok(Some(Written::Done(e_tag))),
             (_, 409, "ConditionalRequestConflict" | "OperationAborted") => Ok(None),
-            (_, 409 | 412, _) | (_, 404, "NoSuchKey") => Ok(Some(Written::Conflict)),
+            (_, 412, _) | (_, 404, "NoSuchKey") => Ok(Some(Written::Conflict)),
             _ => Err(of_reply(&reply, "s3:PutObject")),
         }
     }

@@ -11,7 +11,7 @@ use leasehold_record::StoreError;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredential};
 
 use crate::config::{Credentials, PARAMS, S3Config, aws_domain, origin};
-use crate::error::is_throttled;
+use crate::error::{denies_keys, is_throttled};
 
 /// A client on this connection.
 pub(crate) fn builder(transport: &Transport, config: &S3Config) -> AmazonS3Builder {
@@ -37,12 +37,16 @@ pub(crate) fn signer(
     let mut headers = http::HeaderMap::new();
     let (url, settings) = match credentials {
         Credentials::Keys { id, secret, session_token } => {
-            let token = session_token.as_ref().map(|token| token.expose().to_owned());
-            let keys = AwsCredential { key_id: id.clone(), secret_key: secret.expose().to_owned(), token };
-            for text in [&keys.key_id, &keys.secret_key].into_iter().chain(&keys.token) {
-                check_printable(text.as_bytes())?;
-            }
-            return Ok(Signer::fixed(keys));
+            let (id, token) = (id.clone(), session_token.clone());
+            let keys = move |secret: &str| {
+                let token = token.as_ref().map(|token| token.expose().to_owned());
+                let keys = AwsCredential { key_id: id.clone(), secret_key: secret.to_owned(), token };
+                for text in [&keys.key_id, &keys.secret_key].into_iter().chain(&keys.token) {
+                    check_printable(text.as_bytes())?;
+                }
+                Ok(keys)
+            };
+            return Signer::stored(secret, keys, context);
         }
         Credentials::Instance { endpoint } => {
             let url = origin(endpoint).ok_or_else(bad_url)?;
@@ -93,6 +97,7 @@ pub(crate) fn signer(
 pub(crate) fn failure(signer: &Signer<AwsCredential>) -> StoreError {
     signer.failure(
         is_throttled,
+        denies_keys,
         "check that the service is reachable, and that this machine, task or pod has a role",
     )
 }

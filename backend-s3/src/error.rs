@@ -4,6 +4,46 @@ use leasehold_core::ErrorKind::{ConfigInvalid, PermissionDenied, Unavailable, Un
 use leasehold_object::transport::Reply;
 use leasehold_record::StoreError;
 
+/// The codes of a request that this bucket never accepts.
+const MISCONFIGURED: &[&str] = &[
+    "BadRequest",
+    "IllegalLocationConstraintException",
+    "InvalidArgument",
+    "InvalidBucketName",
+    "InvalidEncryptionAlgorithmError",
+    "InvalidEncryptionMethod",
+    "InvalidRegion",
+    "InvalidRequest",
+    "InvalidURI",
+    "KeyTooLongError",
+    "MethodNotAllowed",
+    "MissingContentMD5",
+    "MissingSecurityHeader",
+    "NotImplemented",
+    "XMinioInvalidObjectName",
+    "XMinioInvalidResourceName",
+];
+
+/// Whether a credentials service has no role for this client, or rejects its token. Only STS sends codes.
+pub(crate) fn denies_keys(reply: &Reply) -> bool {
+    match (reply.status.as_u16(), reply.code.as_str()) {
+        // STS also uses this code when the identity provider has not answered.
+        (400, "InvalidIdentityToken") => !reply.text().contains("retrieve verification key"),
+        (
+            400,
+            "ExpiredToken"
+            | "ExpiredTokenException"
+            | "InvalidAction"
+            | "InvalidParameterValue"
+            | "MissingParameter"
+            | "ValidationError",
+        )
+        | (400 | 404 | 405, "")
+        | (401 | 403, _) => true,
+        _ => false,
+    }
+}
+
 /// Whether the server has turned the request away because of its rate. Any other 503 may follow a write that was applied,
 /// such as MinIO's `SlowDownWrite`.
 pub(crate) fn is_throttled(reply: &Reply) -> bool {
@@ -32,7 +72,7 @@ pub(crate) fn of_reply(reply: &Reply, permission: &str) -> StoreError {
         (403, "InvalidAccessKeyId" | "SignatureDoesNotMatch") | (401, _) => {
             (PermissionDenied, "the server rejected the keys: check the access key ID and the secret")
         }
-        (400 | 403, "ExpiredToken" | "InvalidToken" | "InvalidTokenId") => {
+        (400 | 403, "ExpiredToken" | "InvalidToken" | "InvalidTokenId" | "TokenRefreshRequired") => {
             (PermissionDenied, "the session token is invalid or has expired: get new keys")
         }
         // It ends when the clock is set, so it is retryable.
@@ -47,18 +87,35 @@ pub(crate) fn of_reply(reply: &Reply, permission: &str) -> StoreError {
         (400, "KMS.ThrottlingException") => {
             (Unavailable, "KMS limits the rate of requests: enable an S3 Bucket Key")
         }
-        (400, code) if code.starts_with("KMS.") => (
+        (
+            400,
+            "KMS.AccessDeniedException"
+            | "KMS.DisabledException"
+            | "KMS.InvalidKeyUsageException"
+            | "KMS.KMSInvalidStateException"
+            | "KMS.NotFoundException",
+        ) => (
             ConfigInvalid,
             "check that the key of sse_kms_key, or the bucket's default key, exists and is enabled",
         ),
-        (400 | 404 | 405, code) if !code.is_empty() => {
+        (400..=499, code) if MISCONFIGURED.contains(&code) => {
             (ConfigInvalid, "check the URL's parameters and the bucket's settings")
         }
-        (400 | 404 | 405, _) => (ConfigInvalid, "check that endpoint is an S3 API, and if it needs https://"),
+        (400 | 404 | 405, "") => {
+            (ConfigInvalid, "check that endpoint is an S3 API, and if it needs https://")
+        }
         (200..=299, _) => {
             let message = "the response was not understood: check that endpoint is an S3 API, and that only leasehold writes \
                            under the prefix";
             return StoreError::unknown(Unsupported, message);
+        }
+        (400..=499, _) => {
+            return StoreError::unknown(
+                Unavailable,
+                format!(
+                    "the server answered {reply}; if that persists, check the URL's parameters and the bucket's settings"
+                ),
+            );
         }
         // A write can be applied although the server or a proxy reports a failure.
         _ => {

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use front::Front;
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, main as suite};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, OverTcp, StartTroubledServer, Trouble, TroubledServer, main as suite,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, OwnerId, async_trait};
 use leasehold_s3::{Credentials, S3Config, Secret};
 use leasehold_testkit::minio::{BUCKET, KEY_ID, MinioServer, SECRET};
-use leasehold_testkit::{Deployments, Tier};
+use leasehold_testkit::{Deployments, PasswordFile, Tier};
 
 static SERVER: LazyLock<MinioServer> =
     LazyLock::new(|| MinioServer::start().unwrap_or_else(|error| panic!("cannot start the server: {error}")));
@@ -50,6 +52,16 @@ impl Harness for S3 {
 
     fn fault(&self) -> Option<&dyn FaultInjector> {
         Some(self)
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        Ok(Box::pin(async move {
+            let secret = PasswordFile::new(SECRET);
+            let server =
+                MinioServer::start_with_secret(&secret.latest()).map_err(|error| error.to_string())?;
+            let front = Front::start(server.addr()).map_err(|error| error.to_string())?;
+            Ok(Box::new(Troubled { server, front, secret, trouble }) as Box<dyn TroubledServer>)
+        }))
     }
 
     fn control(&self) -> &dyn ServerControl {
@@ -127,5 +139,49 @@ impl ServerControl for S3 {
             SERVER.restart().map_err(|error| error.to_string())?;
         }
         Ok(FRONT.end())
+    }
+}
+
+/// A server and a gateway of its own. The server restarts to change its secret key.
+struct Troubled {
+    server: MinioServer,
+    front: Front,
+    secret: PasswordFile,
+    trouble: Trouble,
+}
+
+#[async_trait]
+impl OverTcp for Troubled {
+    fn server(&self) -> SocketAddr {
+        self.front.addr
+    }
+
+    async fn connect_at(
+        &self,
+        context: BackendContext,
+        addr: SocketAddr,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let params = [("endpoint", format!("http://{addr}")), ("password_file", self.secret.path())];
+        let (hosts, login) = ([(BUCKET.to_owned(), None)], Some((KEY_ID.to_owned(), None)));
+        let config = S3Config::from_params_and_env(&hosts, "trouble", login, params, |_| None)?;
+        Ok(Arc::new(leasehold_s3::connect(config, context).await?))
+    }
+}
+
+#[async_trait]
+impl TroubledServer for Troubled {
+    async fn begin(&self) -> Result<(), String> {
+        // The signature of a request does not show its secret key.
+        self.front.begin_trouble(self.trouble, "");
+        if self.trouble == Trouble::NewCredentials {
+            self.server.change_secret(&self.secret.rotate()).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    async fn end(&self) -> Result<(), String> {
+        self.secret.publish();
+        self.front.end();
+        Ok(())
     }
 }

@@ -70,7 +70,7 @@ impl From<BackendError> for Failure {
 
 /// What an error of the client means.
 pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
-    use ErrorKind::{ConfigInvalid, Corrupt, Other, PermissionDenied, Unavailable};
+    use ErrorKind::{ConfigInvalid, Corrupt, PermissionDenied, Unavailable};
     // why: refused by the servers as a whole, before anything was written.
     let refused = Effect::None;
     let (kind, effect, message) = match &error {
@@ -122,10 +122,6 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
             "the ZooKeeper client rejects an endpoint or the root: check the hosts, ports and path of the \
              URL",
         ),
-        Error::UnexpectedErrorCode(_)
-        | Error::MarshallingError
-        | Error::ReconfigDisabled
-        | Error::NoWatcher => (Other, refused, "the servers refuse the request"),
         Error::ConnectionLoss | Error::Timeout | Error::Custom(_) => (
             Unavailable,
             does.unanswered(),
@@ -137,7 +133,8 @@ pub(crate) fn native(op: &'static str, does: Does, error: Error) -> Failure {
             does.unanswered(),
             "the response is malformed, and the client reconnects: is this a ZooKeeper server?",
         ),
-        _ => (Other, does.unanswered(), "the ZooKeeper client failed"),
+        // A server also reports a failure after a write as a marshalling error.
+        _ => (Unavailable, does.unanswered(), "the request failed unexpectedly: see the servers' logs"),
     };
     Failure::Error(BackendError::new(kind, effect, SCHEME, op, message).with_source(error))
 }
@@ -194,7 +191,9 @@ mod tests {
             // Told when the connection was given up: the call may have been carried out.
             (Error::SessionExpired, Unavailable, Effect::Unknown),
             (Error::UnexpectedError("x".to_owned()), Unavailable, Effect::Unknown),
-            (Error::RuntimeInconsistent, ErrorKind::Other, Effect::Unknown),
+            (Error::RuntimeInconsistent, Unavailable, Effect::Unknown),
+            (Error::MarshallingError, Unavailable, Effect::Unknown),
+            (Error::UnexpectedErrorCode(-122), Unavailable, Effect::Unknown),
             (Error::NoNode, Unavailable, Effect::None),
         ] {
             let words = error.to_string();

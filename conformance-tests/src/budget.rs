@@ -47,6 +47,8 @@ const HEAVY: &[(&str, Connections)] = &[
     ("atomic/stalled_inspection_spares_the_next_holder", [12, 16]),
     ("atomic/stalled_write_changes_no_newer_value", [12, 16]),
     ("atomic/stalled_advance_or_purge_undoes_no_newer_write", [12, 16]),
+    ("link/lost_request_is_not_called_done", [12, 16]),
+    ("link/lost_response_hides_no_effect", [12, 16]),
     ("movable/clients_move_out_of_the_store", [12, 16]),
     ("movable/clients_move_into_the_store", [12, 16]),
 ];

@@ -7,7 +7,7 @@ use leasehold_core::{Declared, Durability, LeaseBackend, Order, Profile, TokenSo
 
 use crate::bench::scratch_namespace;
 use crate::endurance::{Condition, jittery};
-use crate::{Bench, Failed, Fault, Harness, system_clock};
+use crate::{Bench, Failed, Fault, Harness, Trouble, system_clock};
 
 /// The future of a case. It runs on a thread of its own and need not be `Send`.
 pub type CaseFuture = Pin<Box<dyn Future<Output = Result<(), Failed>>>>;
@@ -85,6 +85,12 @@ impl Need {
     pub const FAILOVER: Need = Need::Fault(Fault::Failover);
     /// The harness has a [server that loses its last writes](Harness::lossy_server).
     pub const LOST_WRITES: Need = Need::Fault(Fault::LostWrites);
+    /// The harness has a [server](Harness::troubled_server) for [`Trouble::NewCredentials`].
+    pub const NEW_CREDENTIALS: Need = Need::Fault(Fault::NewCredentials);
+    /// The harness has a [server](Harness::troubled_server) for [`Trouble::Throttling`].
+    pub const THROTTLED: Need = Need::Fault(Fault::Throttled);
+    /// The harness has a [server](Harness::troubled_server) for [`Trouble::UnknownError`].
+    pub const UNKNOWN_ERROR: Need = Need::Fault(Fault::UnknownError);
     /// A harness of this repository, or one that [declares backoff](crate::OverTcp::reconnects_with_backoff).
     pub(crate) const BACKOFF: Need = Need::Fault(Fault::Backoff);
     /// The store has shared locks, native or emulated.
@@ -109,6 +115,9 @@ impl Need {
         let declared = |met: bool, why: &str| if met { Ok(()) } else { Err(why.to_owned()) };
         let offered = |condition: Condition| {
             harness.control().offers(condition).map_err(|why| format!("no {condition:?}: {why}"))
+        };
+        let troubled = |trouble| {
+            harness.troubled_server(trouble).map(drop).map_err(|why| format!("no {trouble:?}: {why}"))
         };
         match self {
             Need::Admin => declared(backend.facets().admin.is_some(), "the store offers no admin facet"),
@@ -188,6 +197,9 @@ impl Need {
                 harness.replica_set().map(drop).map_err(unverified)
             }
             Need::LOST_WRITES => harness.lossy_server().map(drop).map_err(str::to_owned),
+            Need::NEW_CREDENTIALS => troubled(Trouble::NewCredentials),
+            Need::THROTTLED => troubled(Trouble::Throttling),
+            Need::UNKNOWN_ERROR => troubled(Trouble::UnknownError),
             Need::BACKOFF => {
                 let is_declared = harness.over_tcp().is_ok_and(|tcp| tcp.reconnects_with_backoff());
                 let why = "the harness does not say that the client reconnects with backoff";

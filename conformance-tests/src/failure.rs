@@ -33,57 +33,72 @@ pub enum FailureKind {
     Timing,
     /// The harness did not do what the case needs, so the case shows nothing about the backend. Never retried.
     Harness,
+    /// A call found the store unavailable although the case had done nothing to it. No result was wrong. Never retried.
+    Availability,
 }
 
 impl FailureKind {
-    /// `safety`, `timing` or `harness`.
+    /// `safety`, `timing`, `harness` or `availability`.
     pub fn word(self) -> &'static str {
         match self {
             FailureKind::Safety => "safety",
             FailureKind::Timing => "timing",
             FailureKind::Harness => "harness",
+            FailureKind::Availability => "availability",
+        }
+    }
+
+    /// Of several failures, a case reports the one of the highest gravity, so that a retry hides none.
+    pub(crate) fn gravity(self) -> u8 {
+        match self {
+            FailureKind::Timing => 0,
+            FailureKind::Availability => 1,
+            FailureKind::Harness => 2,
+            FailureKind::Safety => 3,
         }
     }
 
     /// Timing for a timeout, and for a lease whose time ran out by its holder's own clock.
     pub(crate) fn of_error<E: Error>(error: &E) -> Self {
-        let is_timing = if let Some(error) = AcquireError::cast(error) {
+        if let Some(error) = AcquireError::cast(error) {
             match error {
-                AcquireError::Backend(error) => timeout(error),
-                AcquireError::TimedOut { .. } | AcquireError::GrantedTooLate { .. } => true,
-                AcquireError::Settings(error) => matches!(error, SettingsError::DeadlinePassed),
-                _ => false,
+                AcquireError::Backend(error) => of_backend(error),
+                AcquireError::TimedOut { .. }
+                | AcquireError::GrantedTooLate { .. }
+                | AcquireError::Settings(SettingsError::DeadlinePassed) => FailureKind::Timing,
+                _ => FailureKind::Safety,
             }
         } else if let Some(error) = LockError::cast(error) {
             match error {
-                LockError::Backend(error) => timeout(error),
-                LockError::Held { waited, .. } => !waited.is_zero(),
-                LockError::Lost(over) => ran_out(&over.state),
-                LockError::Acquire(error) => FailureKind::of_error(error) == FailureKind::Timing,
-                _ => false,
+                LockError::Backend(error) => of_backend(error),
+                LockError::Held { waited, .. } => timing_if(!waited.is_zero()),
+                LockError::Lost(over) => of_state(&over.state),
+                LockError::Acquire(error) => FailureKind::of_error(error),
+                _ => FailureKind::Safety,
             }
         } else if let Some(RenewError::Backend(error)) = RenewError::cast(error) {
-            timeout(error)
+            of_backend(error)
         } else if let Some(RevokeError::Backend(error)) = RevokeError::cast(error) {
-            timeout(error)
+            of_backend(error)
         } else if let Some(RenewError::Over(over)) = RenewError::cast(error) {
-            ran_out(&over.state)
+            of_state(&over.state)
         } else if let Some(StepError::Over(over)) = StepError::cast(error) {
-            ran_out(&over.state)
+            of_state(&over.state)
         } else if let Some(StepError::Backend(error)) = StepError::cast(error) {
-            timeout(error)
+            of_backend(error)
         } else if let Some(MigrationError::Store(error)) = MigrationError::cast(error) {
-            timeout(error)
+            of_backend(error)
         } else if let Some(error) = RunError::<()>::cast(error) {
-            ran_out(&error.over().state)
+            of_state(&error.over().state)
         } else if let Some(over) = LeaseOver::cast(error) {
-            ran_out(&over.state)
+            of_state(&over.state)
         } else if let Some(error) = io::Error::cast(error) {
-            error.kind() == io::ErrorKind::TimedOut
+            timing_if(error.kind() == io::ErrorKind::TimedOut)
+        } else if let Some(error) = BackendError::cast(error) {
+            of_backend(error)
         } else {
-            Elapsed::cast(error).is_some() || BackendError::cast(error).is_some_and(timeout)
-        };
-        if is_timing { FailureKind::Timing } else { FailureKind::Safety }
+            timing_if(Elapsed::cast(error).is_some())
+        }
     }
 }
 
@@ -110,32 +125,37 @@ impl Cast for RevokeError {}
 impl Cast for RunError<()> {}
 impl Cast for StepError {}
 
-/// Whether a call timed out. Backends report a connection attempt that timed out as unavailable.
-fn timeout(error: &BackendError) -> bool {
-    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    error.kind() == ErrorKind::Timeout
-        || causes.any(|cause| {
-            cause.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::TimedOut)
-        })
+fn timing_if(is_timing: bool) -> FailureKind {
+    if is_timing { FailureKind::Timing } else { FailureKind::Safety }
 }
 
-/// Whether a deadline caused this state. A lease that the store took away before its deadline is a wrong result.
-fn ran_out(state: &LeaseState) -> bool {
-    matches!(
+/// Backends report a connection attempt that timed out as unavailable, so the causes count too.
+fn of_backend(error: &BackendError) -> FailureKind {
+    let timed_out = std::iter::successors(error.source(), |cause| (*cause).source())
+        .any(|cause| cause.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::TimedOut));
+    match error.kind() {
+        ErrorKind::Unavailable if !timed_out => FailureKind::Availability,
+        kind => timing_if(timed_out || kind == ErrorKind::Timeout),
+    }
+}
+
+/// Timing if a deadline caused this state. A lease that the store took away before its deadline is a wrong result.
+fn of_state(state: &LeaseState) -> FailureKind {
+    timing_if(matches!(
         state,
         LeaseState::AtRisk { .. }
             | LeaseState::Lost(LostCause::Expired | LostCause::Paused { .. })
             | LeaseState::Ended(EndReason::MaxHold | EndReason::Deadline | EndReason::NoProgress)
-    )
+    ))
 }
 
-/// Passes on the result of a call that the case expects to fail, unless it failed by timing out.
+/// Passes on the result of a call that the case expects to fail, unless it timed out or found the store unavailable.
 ///
-/// Comparing a timeout with the expected error would report a safety failure.
+/// Comparing those with the expected error would report a safety failure.
 #[track_caller]
 pub(crate) fn answered<T, E: Error>(result: Result<T, E>) -> Result<Result<T, E>, Failed> {
     match result {
-        Err(error) if FailureKind::of_error(&error) == FailureKind::Timing => Err(Failed::from(error)),
+        Err(error) if FailureKind::of_error(&error) != FailureKind::Safety => Err(Failed::from(error)),
         result => Ok(result),
     }
 }
@@ -257,15 +277,17 @@ impl Failed {
         self
     }
 
-    /// The failure for a violation in `history`, after what the case itself reported. It is a timing failure only if
-    /// both are.
+    /// The failure for a violation in `history`, after what the case itself reported. A missed time bound keeps the type
+    /// of that report, and any other violation is a safety failure.
     #[track_caller]
     pub(crate) fn violation(found: &Violation, history: &History, of_the_case: Option<Failed>) -> Self {
         let message =
             format!("the history of this case breaks {found}; expected that {}", found.property.rule());
-        let is_timing =
-            found.is_late() && of_the_case.as_ref().is_none_or(|it| it.kind == FailureKind::Timing);
-        let kind = if is_timing { FailureKind::Timing } else { FailureKind::Safety };
+        let kind = match of_the_case.as_ref().map(Failed::kind) {
+            None => timing_if(found.is_late()),
+            Some(kind @ (FailureKind::Timing | FailureKind::Availability)) if found.is_late() => kind,
+            Some(_) => FailureKind::Safety,
+        };
         let failed = match of_the_case {
             Some(failed) => Failed { message: format!("{}; {message}", failed.message), ..failed },
             None => Failed::new(message),
@@ -323,7 +345,7 @@ impl<E: Error> From<E> for Failed {
 mod tests {
     use leasehold_core::{Effect, Token};
 
-    use super::FailureKind::{Safety, Timing};
+    use super::FailureKind::{Availability, Safety, Timing};
     use super::*;
     use crate::checker::Property;
 
@@ -335,7 +357,7 @@ mod tests {
             token: Token::new(1).expect("legal"),
             state: LeaseState::Lost(cause),
         };
-        let kinds: [(Failed, _); 14] = [
+        let kinds: [(Failed, _); 17] = [
             (StepError::Backend(backend(ErrorKind::Timeout)).into(), Timing),
             (MigrationError::Store(backend(ErrorKind::Timeout)).into(), Timing),
             (io::Error::from(io::ErrorKind::TimedOut).into(), Timing),
@@ -344,6 +366,12 @@ mod tests {
             (AcquireError::Backend(backend(ErrorKind::Timeout)).into(), Timing),
             (over(LostCause::Expired).into(), Timing),
             (RenewError::Over(over(LostCause::Expired)).into(), Timing),
+            (backend(ErrorKind::Unavailable).into(), Availability),
+            (LockError::Backend(backend(ErrorKind::Unavailable)).into(), Availability),
+            (
+                backend(ErrorKind::Unavailable).with_source(io::Error::from(io::ErrorKind::TimedOut)).into(),
+                Timing,
+            ),
             (backend(ErrorKind::Corrupt).into(), Safety),
             (AcquireError::Backend(backend(ErrorKind::TokenRegression)).into(), Safety),
             (over(LostCause::ExpiredInStore).into(), Safety),
@@ -366,5 +394,8 @@ mod tests {
         assert_eq!(kind(Property::H9, Some(Failed::timing("late"))), Timing);
         assert_eq!(kind(Property::H9, Some(Failed::new("wrong"))), Safety);
         assert_eq!(kind(Property::H4, Some(Failed::timing("late"))), Safety);
+        let unavailable = || Some(Failed::new("down").of_kind(Availability));
+        assert_eq!(kind(Property::H9, unavailable()), Availability);
+        assert_eq!(kind(Property::H4, unavailable()), Safety);
     }
 }

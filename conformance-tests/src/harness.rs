@@ -10,6 +10,7 @@ use crate::Gate;
 use crate::endurance::{NoControl, ServerControl};
 use crate::lossy_server::{NO_LOSSY_SERVER, StartLossyServer};
 use crate::replica_set::{NO_REPLICA_SET, StartReplicaSet};
+use crate::trouble::{NO_TROUBLED_SERVER, StartTroubledServer, Trouble};
 
 pub(crate) const CASES_AT_ONCE: usize = 8;
 pub(crate) const NOT_ISOLATED: &str = "the harness provides none (`Harness::isolated`)";
@@ -128,6 +129,17 @@ pub trait Harness: Send + Sync + 'static {
         Err(NO_LOSSY_SERVER)
     }
 
+    /// A server that a `trouble/` case may put into `trouble`. Without one, that case is ignored.
+    ///
+    /// The suite also calls this only to see whether it is supported, so start nothing outside the future.
+    ///
+    /// # Errors
+    /// Why there is no such server, for the report.
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        let _ = trouble;
+        Err(NO_TROUBLED_SERVER)
+    }
+
     /// Whether the test runs the [endurance group](crate::endurance) instead of the ordinary cases, as it does with the
     /// argument `--endurance`.
     fn runs_endurance(&self) -> bool {
@@ -162,7 +174,7 @@ pub trait OverTcp: Send + Sync {
     }
 
     /// Whether each call that changes state is a single request, which may be applied even if its response is
-    /// lost. If a call is a sequence of requests, it takes effect with the last one.
+    /// lost. If not, the suite makes sure that it has also broken a call after its first request.
     fn calls_are_one_request(&self) -> bool {
         true
     }
@@ -254,6 +266,12 @@ pub enum Fault {
     Durable,
     #[doc(hidden)]
     LostWrites,
+    #[doc(hidden)]
+    NewCredentials,
+    #[doc(hidden)]
+    Throttled,
+    #[doc(hidden)]
+    UnknownError,
 }
 
 /// Injects faults into a store.

@@ -38,6 +38,7 @@ mod store;
 mod suite;
 mod system_clock;
 mod table;
+mod trouble;
 mod valve;
 
 pub use bench::Bench;
@@ -59,6 +60,7 @@ pub use shipped::{LEAST, Least};
 pub use store::Store;
 pub use suite::{Cleaned, Outcome, Row, Suite};
 pub use table::CASES;
+pub use trouble::{StartTroubledServer, Trouble, TroubledServer};
 
 /// Defines the `main` of a store's conformance test. Takes a function that creates the [`Harness`].
 ///

@@ -155,7 +155,10 @@ mod tests {
     fn only_a_timing_failure_during_a_stall_is_retried() {
         let retries = Retries::default();
         let (safety, hung) = (Stop::failed("two holders"), Stop { hung: true, ..timing() });
-        for (stop, stall) in [(safety.clone(), STALL), (hung, STALL), (timing(), STALL_MAX)] {
+        let unavailable = Stop { kind: FailureKind::Availability, ..timing() };
+        for (stop, stall) in
+            [(safety.clone(), STALL), (unavailable, STALL), (hung, STALL), (timing(), STALL_MAX)]
+        {
             assert_eq!(tried(&retries, std::slice::from_ref(&stop), stall), (Err(stop), 1));
         }
         assert_eq!(tried(&retries, &[timing(), safety.clone()], STALL), (Err(safety), 2));

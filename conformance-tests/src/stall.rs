@@ -1,6 +1,6 @@
-//! Stalls a call at each of its requests in turn, while a rival overtakes it.
+//! Stalls a call at each of its requests in turn, while a rival overtakes it or its connection breaks.
 //!
-//! A *scene* prepares a name, makes one call through [`Trial::interleave`], and checks the result. A first
+//! A *scene* prepares a name, makes one call through [`Trial::interleave`] or [`Trial::break_off`], and checks the result. A first
 //! client counts the call's requests. Then, for every k, a new client plays the scene with its k-th and all
 //! later requests held. Behind a proxy, each client first plays it unhindered, so that statements are prepared
 //! and sessions open.
@@ -9,18 +9,19 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::fmt;
 use std::future::pending;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use fastrand::Rng;
-use futures_util::future::maybe_done;
+use futures_util::future::{MaybeDone, maybe_done};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Grant, LeaseBackend, LeaseName, ReleaseRequest,
 };
+use leasehold_fault_proxy::{Action, When};
 
 use crate::case::{check, in_time};
-use crate::valve::Valve;
+use crate::valve::{Armed, Valve};
 use crate::{Bench, Failed, Node};
 
 /// Stalled clients at a time. Each has its own connections: see `budget.rs`.
@@ -38,6 +39,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(25);
 const WAITS_AFTER: Duration = Duration::from_millis(25);
 /// A call ends this long after its requests were delivered, at the latest.
 const CALL_MAX: Duration = Duration::from_secs(15);
+/// How long the store stays unreachable for a call that keeps trying. One that gives up at a refusal needs milliseconds.
+const OUTAGE_MAX: Duration = Duration::from_millis(250);
 
 /// One client's part in a scene.
 pub(crate) struct Trial<'a> {
@@ -47,6 +50,7 @@ pub(crate) struct Trial<'a> {
     /// A client that does not, shared by all trials.
     pub(crate) rival: &'a Node,
     valve: Valve,
+    scope: Scope,
     /// The call, in words.
     call: String,
     /// The request to hold, from 1; `None` to count them.
@@ -68,11 +72,31 @@ pub(crate) struct Overtaken<A, R> {
     pub(crate) rival: R,
 }
 
+/// What is lost when a connection breaks at a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// The request, by a reset.
+    Request,
+    /// Its response, by an orderly close.
+    Response,
+    /// Its response, by a reset, and the call gets no new connection to find out what has happened.
+    ResponseAndStore,
+}
+
+/// What a call came to whose connection broke.
+pub(crate) struct BrokenOff<A, S> {
+    pub(crate) result: Result<A, BackendError>,
+    /// What the store showed just before a response was lost.
+    pub(crate) seen: Option<S>,
+}
+
 /// How a scene uses the store.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     /// Its own names, so trials run concurrently.
     Name,
+    /// As `Name`, through the proxy, whose connections the scene breaks.
+    Link,
     /// The whole namespace, so trials run one by one.
     Namespace,
     /// As `Namespace`, with a call that a backend may answer without any request.
@@ -90,11 +114,18 @@ pub(crate) async fn at_every_request<V: Copy + fmt::Display>(
     // Opens its connections now, because an acquire with a short TTL has little time for that.
     rival.is_free(&bench.name()).await?;
     // Virtual time is shared: one trial's wait would expire the grants of another.
-    let at_once = if scope == Scope::Name && bench.manual().is_none() { CLIENTS_AT_ONCE } else { 1 };
+    let at_once = if matches!(scope, Scope::Name | Scope::Link) && bench.manual().is_none() {
+        CLIENTS_AT_ONCE
+    } else {
+        1
+    };
     let trial = async |variant: V, hold: Option<u64>| {
-        let (client, valve) = Valve::connect(bench).await?;
+        let (client, valve) = match scope {
+            Scope::Link => Valve::through_proxy(bench).await?,
+            _ => Valve::connect(bench).await?,
+        };
         let (call, played) = (variant.to_string(), Cell::default());
-        let trial = Trial { bench, client, rival: &rival, valve, call, hold: Cell::default(), played };
+        let trial = Trial { bench, client, rival: &rival, valve, scope, call, hold: Cell::default(), played };
         if matches!(trial.valve, Valve::Proxy(_)) {
             scene(&trial, variant).await?;
         }
@@ -151,6 +182,81 @@ impl Trial<'_> {
         )))
     }
 
+    /// The request that this play holds, from 1.
+    pub(crate) fn request(&self) -> Option<u64> {
+        self.hold.get()
+    }
+
+    /// Runs `call` until this trial's request is held. Returns `None` if the call has ended without that.
+    async fn stall<A>(
+        &self,
+        prepared_until: BootTime,
+        mut call: Pin<&mut MaybeDone<impl Future<Output = Result<A, BackendError>>>>,
+    ) -> Result<Option<Armed<'_>>, Failed> {
+        let armed = self.valve.close_after(self.hold.get().map_or(u64::MAX, |k| k - 1));
+        tokio::select! {
+            () = call.as_mut() => {}
+            () = armed.holding() => {}
+        }
+        let was_held = armed.is_holding();
+        let played = Played { requests: armed.requests(), was_held };
+        self.played.set((self.bench.now() < prepared_until).then_some(played));
+        if self.played.get().is_none() {
+            self.bench.retries().note(&"its grant expired before the call had reached the store");
+        }
+        if was_held {
+            return Ok(Some(armed));
+        }
+        if let Some(Err(error)) = call.take_output() {
+            if !error.is_retryable() {
+                return Err(error.into());
+            }
+            self.bench.retries().note(&error);
+            self.played.set(None);
+        }
+        Ok(None)
+    }
+
+    /// Starts `call`. If this trial holds one of its requests, ends all of the client's connections there, and returns the
+    /// call's result. `look` runs while a response that is about to be lost is held.
+    pub(crate) async fn break_off<A, S>(
+        &self,
+        loss: Loss,
+        call: impl Future<Output = Result<A, BackendError>>,
+        look: impl Future<Output = Result<S, Failed>>,
+    ) -> Result<Option<BrokenOff<A, S>>, Failed> {
+        let Valve::Proxy(link) = &self.valve else {
+            return Err(Failed::new("the scene needs `Scope::Link`"));
+        };
+        let mut call = pin!(maybe_done(call));
+        let Some(armed) = self.stall(BootTime::MAX, call.as_mut()).await? else { return Ok(None) };
+        let mut seen = None;
+        if loss == Loss::Request {
+            link.reset();
+            drop(armed);
+        } else {
+            let response = link.always(When::reply().except_http2_control(), Action::Hold);
+            drop(armed);
+            tokio::select! {
+                () = call.as_mut() => {}
+                () = response.hit() => seen = Some(look.await?),
+            }
+            if loss == Loss::ResponseAndStore {
+                link.reset_new();
+                link.reset();
+                let _ = tokio::time::timeout(OUTAGE_MAX, call.as_mut()).await;
+            } else {
+                link.cut();
+            }
+            link.heal();
+        }
+        let _ = tokio::time::timeout(CALL_MAX, call.as_mut()).await;
+        let late = || {
+            Failed::timing(format!("{self}: expected the call to end, but it still ran after {CALL_MAX:?}"))
+        };
+        Ok(Some(BrokenOff { result: call.take_output().ok_or_else(late)?, seen }))
+    }
+
     /// Starts `call`. If this trial holds one of its requests, runs `overtake`, delivers the request, and
     /// returns both results. The state that the call is meant to find lasts until `prepared_until`.
     pub(crate) async fn interleave<A, R>(
@@ -159,26 +265,8 @@ impl Trial<'_> {
         call: impl Future<Output = Result<A, BackendError>>,
         overtake: impl Future<Output = Result<R, Failed>>,
     ) -> Result<Option<Overtaken<A, R>>, Failed> {
-        let armed = self.valve.close_after(self.hold.get().map_or(u64::MAX, |k| k - 1));
         let mut call = pin!(maybe_done(call));
-        tokio::select! {
-            () = call.as_mut() => {}
-            () = armed.holding() => {}
-        }
-        let played = Played { requests: armed.requests(), was_held: armed.is_holding() };
-        let played = (self.bench.now() < prepared_until).then_some(played);
-        if played.is_none() {
-            self.bench.retries().note(&"its grant expired before the call had reached the store");
-        }
-        if !armed.is_holding() {
-            match call.take_output() {
-                Some(Err(error)) if !error.is_retryable() => return Err(error.into()),
-                Some(Ok(_)) => self.played.set(played),
-                Some(Err(error)) => self.bench.retries().note(&error),
-                None => {}
-            }
-            return Ok(None);
-        }
+        let Some(armed) = self.stall(prepared_until, call.as_mut()).await? else { return Ok(None) };
         // The stalled client goes on as far as it can: it may time out, and close its connection.
         let stalled = async {
             call.as_mut().await;
@@ -195,7 +283,6 @@ impl Trial<'_> {
             "{self}: expected the call to end after the delivery, but it still ran after {CALL_MAX:?}"
         );
         delivered.await;
-        self.played.set(played);
         Ok(Some(Overtaken { answer: call.take_output().and_then(Result::ok), rival }))
     }
 
@@ -281,6 +368,7 @@ impl Trial<'_> {
 impl fmt::Display for Trial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.hold.get() {
+            Some(k) if self.scope == Scope::Link => write!(f, "{} was cut off at its request {k}", self.call),
             Some(k) => write!(f, "{} was stalled at its request {k}", self.call),
             None => f.write_str(&self.call),
         }

@@ -13,7 +13,11 @@ use crate::endurance::{NoControl, ServerControl};
 use crate::harness::{CASES_AT_ONCE, NOT_ISOLATED};
 use crate::lossy_server::NO_LOSSY_SERVER;
 use crate::replica_set::NO_REPLICA_SET;
-use crate::{Gate, Gated, Harness, LossyServer, OverTcp, ReplicaSet, StartLossyServer, StartReplicaSet};
+use crate::trouble::NO_TROUBLED_SERVER;
+use crate::{
+    Gate, Gated, Harness, LossyServer, OverTcp, ReplicaSet, StartLossyServer, StartReplicaSet,
+    StartTroubledServer, Trouble, TroubledServer,
+};
 
 type Connecting = Pin<Box<dyn Future<Output = Result<Arc<dyn LeaseBackend>, BackendError>> + Send>>;
 type Connect = Box<dyn Fn(BackendContext) -> Connecting + Send + Sync>;
@@ -39,12 +43,14 @@ pub struct Store {
     isolated: Option<Isolate>,
     replica_set: Option<Box<dyn Fn() -> StartReplicaSet + Send + Sync>>,
     lossy_server: Option<Box<dyn Fn() -> StartLossyServer + Send + Sync>>,
+    troubled_servers: Vec<(Trouble, StartTroubled)>,
     cases_at_once: usize,
     case_limit: Option<Duration>,
     runs_endurance: bool,
     control: Box<dyn ServerControl>,
 }
 
+type StartTroubled = Box<dyn Fn() -> StartTroubledServer + Send + Sync>;
 type Isolate = Box<dyn Fn(&str) -> Store + Send + Sync>;
 
 /// How to connect through a gate.
@@ -132,6 +138,7 @@ impl Store {
             isolated: None,
             replica_set: None,
             lossy_server: None,
+            troubled_servers: Vec::new(),
             cases_at_once: CASES_AT_ONCE,
             case_limit: None,
             runs_endurance: false,
@@ -268,6 +275,23 @@ impl Store {
         self
     }
 
+    /// Declares how to start a server that can be put into `trouble`. Call it once for each. See [`Harness::troubled_server`].
+    #[must_use]
+    pub fn with_troubled_server<C, F, S>(mut self, trouble: Trouble, start: C) -> Self
+    where
+        C: Fn() -> F + Send + Sync + 'static,
+        F: Future<Output = Result<S, String>> + Send + 'static,
+        S: TroubledServer,
+    {
+        let start = Arc::new(start);
+        let start: StartTroubled = Box::new(move || {
+            let start = Arc::clone(&start);
+            Box::pin(async move { Ok(Box::new(start().await?) as Box<dyn TroubledServer>) })
+        });
+        self.troubled_servers.push((trouble, start));
+        self
+    }
+
     /// Sets how many cases run concurrently. See [`Harness::cases_at_once`].
     #[must_use]
     pub fn with_cases_at_once(mut self, cases: usize) -> Self {
@@ -351,6 +375,11 @@ impl Harness for Store {
 
     fn lossy_server(&self) -> Result<StartLossyServer, &'static str> {
         self.lossy_server.as_ref().map(|start| start()).ok_or(NO_LOSSY_SERVER)
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        let found = self.troubled_servers.iter().rfind(|(offered, _)| *offered == trouble);
+        found.map(|(_, start)| start()).ok_or(NO_TROUBLED_SERVER)
     }
 
     fn cases_at_once(&self) -> usize {

@@ -5,10 +5,11 @@ use crate::Need::{
 };
 use crate::case::cases;
 use crate::cases::{
-    admin, atomic, atomic_fence, atomic_floor, bounds, cancel, clock, collection, config, convert, detached,
-    expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate, mixed_permits,
-    model, movable, mutex, name, observe, order, passing, permits, prefix, reader_list, readers, recovery,
-    release, renew, revoke, rivals, semaphore, shared, skew, store_rules, wait, waiters,
+    admin, atomic, atomic_fence, atomic_floor, bounds, broken, cancel, clock, collection, config, convert,
+    detached, expiry, facet, failover, fault, fence, history, in_flight, large, link, lock, migrate,
+    mixed_permits, model, movable, mutex, name, observe, order, passing, permits, prefix, reader_list,
+    readers, recovery, release, renew, revoke, rivals, semaphore, shared, skew, store_rules, trouble, wait,
+    waiters,
 };
 use crate::{Case, Fault, Need};
 
@@ -255,10 +256,10 @@ pub const CASES: &[Case] = cases! {
         => link::terminated_connection_is_made_anew;
     "link/call_ends_although_the_store_hangs" needs [Link] proven_by [StrangerWaitsForEver]
         => link::call_ends_although_the_store_hangs;
-    "link/applied_call_is_not_called_harmless" needs [Link] proven_by [StrangerCallsErrorsHarmless]
-        => link::applied_call_is_not_called_harmless;
+    "link/lost_request_is_not_called_done" needs [Link] proven_by [StrangerSwallowsErrors]
+        => broken::lost_request_is_not_called_done;
     "link/lost_response_hides_no_effect" needs [Link] proven_by [StrangerCallsErrorsHarmless]
-        => in_flight::lost_response_hides_no_effect;
+        => broken::lost_response_hides_no_effect;
     "link/short_cuts_lose_nothing" needs [Link] proven_by [StrangerNeverReconnects]
         => link::short_cuts_lose_nothing;
     "link/long_cut_ends_the_work_before_a_rival_begins" needs [Link] proven_by [StrangerAwaitsNoAnswer]
@@ -271,6 +272,13 @@ pub const CASES: &[Case] = cases! {
         => link::reconnects_back_off;
     "link/late_reply_moves_no_anchor" needs [Link] proven_by [StrangerAnchorsAtReply]
         => link::late_reply_moves_no_anchor;
+
+    "trouble/new_credentials_are_used" needs [Need::NEW_CREDENTIALS] proven_by [StrangerKeepsItsPassword]
+        => trouble::new_credentials_are_used;
+    "trouble/throttled_client_backs_off" needs [Need::THROTTLED] proven_by [StrangerHangsUpWhenThrottled, StrangerInsistsWhenThrottled]
+        => trouble::throttled_client_backs_off;
+    "trouble/unknown_error_is_retried" needs [Need::UNKNOWN_ERROR] proven_by [StrangerGivesUpAtUnknownErrors]
+        => trouble::unknown_error_is_retried;
 
     "failover/acknowledged_grant_survives" needs [Need::FAILOVER] proven_by [StrangerGrantsBeforeReplicating, StrangerRenewsBeforeReplicating]
         => failover::acknowledged_grant_survives;
@@ -579,6 +587,7 @@ mod tests {
         "link",
         "failover",
         "recovery",
+        "trouble",
         "clock",
         "name",
         "config",

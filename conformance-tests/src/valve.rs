@@ -31,6 +31,11 @@ impl Valve {
                 bench.node_over(async |context| Ok(gated.connect_gated(context, gate.clone()).await?));
             return Ok((node.await?, Valve::Gate(gate)));
         }
+        Valve::through_proxy(bench).await
+    }
+
+    /// Connects a new client through the proxy, whether or not the harness has a gate.
+    pub(crate) async fn through_proxy(bench: &Bench) -> Result<(Node, Valve), Failed> {
         let over_tcp = bench.store().over_tcp().map_err(Failed::new)?;
         let proxy = bench.proxy(over_tcp)?;
         let node = bench.node_over(async |context| Ok(over_tcp.connect_at(context, proxy.addr()).await?));

@@ -7,7 +7,7 @@
 //!    limited rate, a black hole in one or both directions, refused connections.
 //! 3. Faults at once hit the connections there are: [`Proxy::cut`], [`Proxy::reset`], [`Proxy::half_open`].
 //! 4. A [`Rule`] is for single messages: the next reply is lost, the next request with this key is held
-//!    back. Other connections never notice.
+//!    back or [rewritten](Proxy::rewrite). Other connections never notice.
 //! 5. Every fault is counted ([`Proxy::counts`], [`Rule::hits`]): a test that saw nothing bad can show that
 //!    something bad was there to be seen.
 //!
@@ -291,6 +291,13 @@ impl Proxy {
     pub fn always(&self, when: When, action: Action) -> Rule {
         // Nobody sends that many.
         self.times(u64::MAX, when, action)
+    }
+
+    /// From now on all such messages are passed on as `rewrite` leaves them. It runs on the proxy's thread.
+    pub fn rewrite(&self, when: When, rewrite: impl Fn(&mut Vec<u8>) + Send + Sync + 'static) -> Rule {
+        let rule = Rule::with(when, Action::Delay(Duration::ZERO), u64::MAX, Some(Box::new(rewrite)));
+        self.shared.rules.add(&rule);
+        rule
     }
 
     fn change(&self, change: impl FnOnce(&mut Link)) {

@@ -86,7 +86,7 @@ impl Exchange {
 
 /// Whether a read holds only HTTP/2 PING and WINDOW_UPDATE frames. A gRPC server sends those before it has handled the
 /// request, so they are not its reply.
-fn is_http2_control(mut bytes: &[u8]) -> bool {
+pub(super) fn is_http2_control(mut bytes: &[u8]) -> bool {
     loop {
         bytes = match bytes {
             [] => return true,
@@ -193,11 +193,14 @@ impl Reader<'_> {
         self.queue.send(item).await.map_err(|_| NobodyWrites)
     }
 
-    async fn enqueue(&mut self, frame: Frame) -> Result<(), NobodyWrites> {
+    async fn enqueue(&mut self, mut frame: Frame) -> Result<(), NobodyWrites> {
         let wanted = u32::try_from(frame.bytes.len()).unwrap_or(u32::MAX).min(QUEUED_BYTES_MAX);
         // It is never closed.
         let room = Arc::clone(&self.room).acquire_many_owned(wanted).await.ok();
         let rule = self.judge(&frame);
+        if let Some(rewrite) = rule.as_ref().and_then(|rule| rule.0.rewrite.as_ref()) {
+            rewrite(&mut frame.bytes);
+        }
         let mut item = self.timed(Part::Message { bytes: frame.bytes, lose: None, is_last: false });
         item._room = room;
         let mut delayed = item.due > Instant::now();

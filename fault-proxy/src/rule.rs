@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use crate::Direction;
+use crate::pump::is_http2_control;
 
 /// Between two looks of a thread that waits for messages.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
@@ -22,6 +23,7 @@ pub struct When {
     contains: Vec<Vec<u8>>,
     contains_one_of: Vec<Vec<u8>>,
     one_in: u32,
+    skips_http2_control: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +35,13 @@ pub(super) enum What {
 
 impl When {
     fn of(what: What) -> Self {
-        When { what, contains: Vec::new(), contains_one_of: Vec::new(), one_in: 1 }
+        When {
+            what,
+            contains: Vec::new(),
+            contains_one_of: Vec::new(),
+            one_in: 1,
+            skips_http2_control: false,
+        }
     }
 
     /// Requests: what a client sends.
@@ -70,8 +78,15 @@ impl When {
         self
     }
 
+    /// Not the PING and WINDOW_UPDATE frames that a gRPC server sends before it has handled a request.
+    pub fn except_http2_control(mut self) -> Self {
+        self.skips_http2_control = true;
+        self
+    }
+
     fn matches(&self, message: &[u8]) -> bool {
-        (self.one_in <= 1 || fastrand::u32(..self.one_in) == 0)
+        !(self.skips_http2_control && is_http2_control(message))
+            && (self.one_in <= 1 || fastrand::u32(..self.one_in) == 0)
             && self.contains.iter().all(|wanted| contains(message, wanted))
             && (self.contains_one_of.is_empty()
                 || self.contains_one_of.iter().any(|wanted| contains(message, wanted)))
@@ -117,9 +132,13 @@ pub enum Ending {
 #[derive(Clone)]
 pub struct Rule(pub(super) Arc<RuleState>);
 
+/// Changes the bytes of a message.
+pub(super) type Rewrite = Box<dyn Fn(&mut Vec<u8>) + Send + Sync>;
+
 pub(super) struct RuleState {
     when: When,
     pub(super) action: Action,
+    pub(super) rewrite: Option<Rewrite>,
     /// How many more messages it takes.
     left: AtomicU64,
     hits: watch::Sender<u64>,
@@ -130,9 +149,14 @@ pub(super) struct RuleState {
 
 impl Rule {
     pub(super) fn new(when: When, action: Action, times: u64) -> Self {
+        Rule::with(when, action, times, None)
+    }
+
+    pub(super) fn with(when: When, action: Action, times: u64, rewrite: Option<Rewrite>) -> Self {
         Rule(Arc::new(RuleState {
             when,
             action,
+            rewrite,
             left: AtomicU64::new(times),
             hits: watch::Sender::new(0),
             released: watch::Sender::new(false),

@@ -292,7 +292,7 @@ impl Registry {
 
     fn unknown(&self, url: &StoreUrl) -> ConnectError {
         let scheme = url.scheme();
-        if let Some(advice) = pasted::advice(scheme) {
+        if let Some(advice) = pasted::advice(scheme, url.params()) {
             return UrlError::Shape(advice).into();
         }
         if let Some(feature) = stores::feature_of(scheme) {

@@ -3,11 +3,11 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use leasehold::{Registry, StoreUrl, Watchdog};
+use leasehold::{ConnectError, Registry, StoreUrl, Watchdog};
 use pyo3::prelude::*;
 
 use crate::call::{Bell, Call};
-use crate::failure::{Failure, Fallible, failure};
+use crate::failure::{Failure, Fallible, failure, unconnected};
 use crate::options;
 use crate::process::{Own, locked};
 use crate::session::{Connection, Session};
@@ -24,7 +24,7 @@ impl Client {
     #[new]
     fn new(url: &Bound<'_, PyAny>) -> Fallible<Self> {
         let url = Registry::default().parse(&options::text(url, "a store's URL")?);
-        let url = url.map_err(|error| Failure::Config(error.to_string()))?;
+        let url = url.map_err(|error| Failure::Config(unconnected(&ConnectError::Url(error))))?;
         Ok(Client { url, connection: Own::new(Mutex::default()) })
     }
 

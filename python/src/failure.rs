@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireError, BackendError, Error, ErrorKind, HolderInfo, HolderView};
+use leasehold::{
+    AcquireError, BackendError, ConnectError, Error, ErrorKind, HolderInfo, HolderView, LeaseOver,
+    LeaseState, LostCause, UrlError,
+};
 use pyo3::prelude::*;
 
 pub(crate) type Fallible<T> = Result<T, Failure>;
@@ -111,4 +114,34 @@ impl From<BackendError> for Failure {
 /// For `map_err`, with any error that converts to [`Error`].
 pub(crate) fn failure(error: impl Into<Error>) -> Failure {
     error.into().into()
+}
+
+/// Why there is no connection. A Python user cannot follow the library's advice on a missing feature.
+pub(crate) fn unconnected(error: &ConnectError) -> String {
+    match error {
+        ConnectError::FeatureMissing { feature, .. }
+        | ConnectError::Url(UrlError::FeatureMissing { feature }) => format!(
+            "this package was built without that store. Install it again from a clone of the repository: MATURIN_PEP517_ARGS='--features {feature}' pip install ./python"
+        ),
+        other => other.to_string(),
+    }
+}
+
+/// Why a lease has ended. The library blames the renewals, of which a fixed lease has none.
+pub(crate) fn ending(over: &LeaseOver, is_fixed: bool) -> String {
+    if !is_fixed || !matches!(over.state, LeaseState::Lost(LostCause::Expired | LostCause::Paused { .. })) {
+        return over.to_string();
+    }
+    format!(
+        "the fixed time of the lease {:?} (token {}) is over: stop the work it protects; another holder may have started. For longer work, raise `ttl` or remove `fixed`",
+        over.name, over.token
+    )
+}
+
+/// As [`failure`], for a call on a lease.
+pub(crate) fn lease_failure(error: impl Into<Error>, is_fixed: bool) -> Failure {
+    match error.into() {
+        Error::Lost(over) => Failure::Lost(ending(&over, is_fixed)),
+        other => other.into(),
+    }
 }

@@ -15,7 +15,7 @@ use pyo3::types::PyBytes;
 use tokio::sync::watch;
 
 use crate::call::{Bell, Call};
-use crate::failure::{Failure, Fallible, failure};
+use crate::failure::{Failure, Fallible, ending, failure, lease_failure};
 use crate::options::{self, Options};
 use crate::process::{Own, locked};
 use crate::signals::Signals;
@@ -45,6 +45,7 @@ pub(crate) struct Lease {
 #[derive(Clone)]
 struct Held {
     slot: Slot,
+    is_fixed: bool,
     states: watch::Receiver<LeaseState>,
     /// A loss that the states do not show, because only the release or [`Held::check`] finds it.
     outcome: watch::Sender<Outcome>,
@@ -90,7 +91,7 @@ impl Held {
         let slot = locked(&self.slot);
         let lease = &slot.as_ref().ok_or_else(released)?.lease;
         let message = match lease.ensure(lease.stop_margin()) {
-            Err(over) => over.to_string(),
+            Err(over) => ending(&over, self.is_fixed),
             Ok(()) if self.closing.as_ref().is_some_and(CancellationToken::is_cancelled) => {
                 format!(
                     "the term of {:?} has ended, because its client was closed: stop the work",
@@ -178,7 +179,16 @@ impl Lease {
     ) -> Self {
         let (token, states) = (granted.lease.token().get(), granted.lease.states());
         let (slot, outcome) = (Arc::new(Mutex::new(Some(granted))), watch::Sender::new(Outcome::Open));
-        let held = Held { slot, states, outcome, closing, signals, context, stopped_by: Arc::default() };
+        let held = Held {
+            slot,
+            is_fixed: options.is_fixed,
+            states,
+            outcome,
+            closing,
+            signals,
+            context,
+            stopped_by: Arc::default(),
+        };
         Lease { token, is_exclusive: options.is_exclusive(), held: Own::new(held) }
     }
 
@@ -278,17 +288,18 @@ impl Lease {
         let held = self.held.get()?;
         let Granted { lease, job, client } = locked(&held.slot).take().ok_or_else(released)?;
         let (releasing, lasted) = (Releasing(held.outcome.clone()), held.refuse_lost());
+        let is_fixed = held.is_fixed;
         // Both continue as pending writes if the call is cancelled.
         let completing = match job.filter(|_| has_succeeded) {
             Some(job) => {
                 let (held, name) = (held.clone(), lease.name().clone());
-                let recording = job.complete(lease).map_err(failure);
+                let recording = job.complete(lease).map_err(move |error| lease_failure(error, is_fixed));
                 Either::Left(Box::pin(async move {
                     let stopped = pin!(held.gives_up_record(&client, &name).map(Err));
                     select(pin!(recording), stopped).await.factor_first().0
                 }))
             }
-            None => Either::Right(lease.complete().map_err(failure)),
+            None => Either::Right(lease.complete().map_err(move |error| lease_failure(error, is_fixed))),
         };
         let settled = move |completed: Fallible<()>| {
             if let Err(Failure::Lost(message)) = &completed {

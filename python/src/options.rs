@@ -88,6 +88,7 @@ pub(crate) struct Options {
     pub(crate) outage_limit: Option<Duration>,
     pub(crate) label: Option<String>,
     pub(crate) is_election: bool,
+    pub(crate) is_fixed: bool,
     is_shared: bool,
     limit: Option<u32>,
     permits: Option<u32>,
@@ -99,7 +100,7 @@ impl Options {
     #[new]
     fn new(name: &Bound<'_, PyAny>, keywords: &Bound<'_, PyDict>, is_election: bool) -> Fallible<Self> {
         let (mut settings, mut wait) = (Settings::new(), Duration::MAX);
-        let (mut label, mut is_shared, mut limit) = (None, false, None);
+        let (mut label, mut is_fixed, mut is_shared, mut limit) = (None, false, false, None);
         let (mut permits, mut meta, mut outage_limit) = (None, BTreeMap::new(), None);
         for (keyword, value) in keywords {
             match text(&keyword, "an option's name")?.as_str() {
@@ -120,7 +121,8 @@ impl Options {
                 what @ "attempt_timeout" => settings = settings.attempt_timeout(duration(&value, what)?),
                 what @ "retry_budget" => settings = settings.retry_budget(duration(&value, what)?),
                 what @ "fixed" => {
-                    if value.extract().map_err(|_| wrong(what, "True or False"))? {
+                    is_fixed = value.extract().map_err(|_| wrong(what, "True or False"))?;
+                    if is_fixed {
                         settings = settings.fixed();
                     }
                 }
@@ -153,6 +155,7 @@ impl Options {
             outage_limit,
             label,
             is_election,
+            is_fixed,
             is_shared,
             limit,
             permits,

@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 
 use crate::call::{Bell, Call, unwound};
 use crate::detached::Detachable;
-use crate::failure::{Failure, Fallible, closed, failure};
+use crate::failure::{Failure, Fallible, closed, failure, unconnected};
 use crate::lease::{self, Granted, Lease, fenced_values};
 use crate::options::{self, Job, Options};
 use crate::process::{Own, locked};
@@ -59,7 +59,9 @@ impl Connection {
         let (url, watchdog) = (self.url.clone(), Watchdog::global().map_err(failure)?);
         let connect = async move {
             let client = Registry::default().connect_client(url.clone(), &watchdog).await;
-            client.map_err(|e| Failure::of_kind(e.kind(), format!("{:.200}: {e}", url.to_string())))
+            client.map_err(|e| {
+                Failure::of_kind(e.kind(), format!("{:.200}: {}", url.to_string(), unconnected(&e)))
+            })
         };
         let connecting = unwound(connect).boxed().shared();
         // It also ends if all its callers are cancelled, so the next one does not inherit an expired timeout.

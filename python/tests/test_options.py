@@ -31,7 +31,15 @@ def test_the_work_stops_at_the_stop_margin(memory, name):
 
 
 def test_a_fixed_lease_ends_after_its_ttl(memory, name):
-    assert memory.lock(name, ttl=1, fixed=True).acquire().wait_lost(LIMIT)
+    lease = memory.lock(name, ttl=1, fixed=True).acquire()
+    assert lease.wait_lost(LIMIT)
+    with pytest.raises(lh.Lost, match="fixed time"):
+        lease.check()
+
+
+def test_a_block_that_outlasts_a_fixed_lease_is_told_so(memory, name):
+    with pytest.raises(lh.Lost, match="fixed time"), memory.lock(name, ttl=1, fixed=True):
+        until(lambda: not memory.lock(name).locked())
 
 
 @pytest.mark.parametrize("limit", ["max_hold", "progress_every", "deadline"])

@@ -98,10 +98,16 @@ async fn an_identity_asks_only_its_own_service_and_never_falls_back() {
         let cloud = Cloud::start();
         let (own, other) =
             if method == "GET" { (&cloud.metadata, &cloud.login) } else { (&cloud.login, &cloud.metadata) };
-        for (status, kind) in
-            [(400, ErrorKind::PermissionDenied), (429, ErrorKind::Unavailable), (500, ErrorKind::Unavailable)]
-        {
-            own.state().fault = Fault::Answers(method, status, "");
+        for (status, code, kind) in [
+            (400, "invalid_request", ErrorKind::PermissionDenied),
+            (401, "invalid_client", ErrorKind::PermissionDenied),
+            (400, "temporarily_unavailable", ErrorKind::Unavailable),
+            (404, "", ErrorKind::Unavailable),
+            (410, "", ErrorKind::Unavailable),
+            (429, "", ErrorKind::Unavailable),
+            (500, "", ErrorKind::Unavailable),
+        ] {
+            own.state().fault = Fault::Answers(method, status, code);
             let refused = connect(&cloud.config(source)).await;
             assert!(!format!("{refused:?}").contains("hidden"), "{refused:?}");
             assert_refused(refused, kind, &format!("gave no keys (HTTP {status})"));

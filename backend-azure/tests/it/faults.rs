@@ -1,10 +1,12 @@
 //! Responses that Azurite does not give.
 
+use std::time::{Duration, SystemTime};
+
 use leasehold_azure::{AzureConfig, Credentials, Secret};
-use leasehold_core::{Effect, ErrorKind, LeaseBackend, Page};
+use leasehold_core::{Absence, Attempt, Effect, ErrorKind, LeaseBackend, Page};
 use leasehold_record::RecordBackend;
 
-use crate::checks::{assert_refused, findings, hold, request};
+use crate::checks::{WATCHDOG, assert_refused, findings, hold, request};
 use crate::mock::{Fault, Mock};
 use crate::support::{self, connect};
 
@@ -35,6 +37,10 @@ async fn a_write_that_may_have_been_applied_is_unknown_and_sent_once() {
         Fault::CutsWrites,
         Fault::FailsWrites(500, "OperationTimedOut"),
         Fault::FailsWrites(503, "ServerBusy"),
+        Fault::FailsWrites(409, "BlobHasBeenModified"),
+        Fault::FailsWrites(400, "SomethingNew"),
+        Fault::FailsWrites(404, "SomethingNew"),
+        Fault::FailsWrites(412, "SomethingNew"),
     ] {
         let (mock, backend) = connected().await;
         let request = request("job");
@@ -61,6 +67,9 @@ async fn a_refusal_says_what_to_do_and_repeats_no_signature() {
         ("PUT", 404, "ContainerNotFound", ErrorKind::ConfigInvalid, "does not exist"),
         ("PUT", 409, "BlobImmutableDueToPolicy", ErrorKind::ConfigInvalid, "immutable"),
         ("GET", 409, "BlobArchived", ErrorKind::ConfigInvalid, "rehydrate"),
+        ("PUT", 409, "InvalidBlobType", ErrorKind::ConfigInvalid, "account's settings"),
+        ("GET", 400, "InvalidUri", ErrorKind::ConfigInvalid, "URL's parameters"),
+        ("GET", 409, "BlobModifiedWhileReading", ErrorKind::Unavailable, "if that persists"),
         ("GET", 503, "ServerBusy", ErrorKind::Unavailable, "rate of requests"),
     ] {
         mock.state().fault = Fault::Answers(method, status, code);
@@ -68,6 +77,35 @@ async fn a_refusal_says_what_to_do_and_repeats_no_signature() {
         assert!(!format!("{result:?}").contains("hidden"), "{result:?}");
         assert_refused(result, kind, advice);
     }
+}
+
+#[tokio::test]
+async fn a_date_that_is_two_seconds_old_does_not_shorten_a_lease() {
+    let (mock, start) = (Mock::start(Fault::None), SystemTime::now());
+    let mut config = config(&mock);
+    config.skew = Duration::ZERO;
+    mock.state().date = Some(start);
+    let held = hold(&connect(&config).await.expect("connected"), "job").await;
+    // The grant was made up to 2 s after its date.
+    for (seconds, is_free) in [(1, false), (3, true)] {
+        mock.state().date = Some(start + held.store_ttl + Duration::from_secs(seconds));
+        let attempt = connect(&config).await.expect("connected").acquire(&request("job")).await;
+        assert_eq!(matches!(attempt.expect("an answer"), Attempt::Granted(_)), is_free, "{seconds} s");
+    }
+}
+
+#[tokio::test]
+async fn a_missing_container_does_not_read_as_empty_with_a_signature_that_cannot_create_it() {
+    let mock = Mock::start(Fault::Answers("GET", 404, "ContainerNotFound"));
+    let read_with = async |signature| {
+        let mut config = config(&mock);
+        config.credentials = Some(Credentials::Sas(Secret::new(signature)));
+        leasehold_azure::connect(config, WATCHDOG.context().for_reading()).await
+    };
+    assert_refused(read_with("sr=c&sig=hidden").await, ErrorKind::PermissionDenied, "may not create it");
+    let error = read_with("srt=co&sig=hidden").await.expect_err("no container");
+    assert!(Absence::of(&error).is_some(), "{error}");
+    assert_eq!(mock.count("PUT", ""), 0);
 }
 
 #[tokio::test]

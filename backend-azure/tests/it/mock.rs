@@ -40,6 +40,8 @@ pub(crate) struct State {
     pub(crate) connections: usize,
     /// Lines to add to each response's head.
     pub(crate) headers: &'static str,
+    /// The time in `Date`, instead of the current one.
+    pub(crate) date: Option<SystemTime>,
     /// The token that it issues, and for how many seconds.
     pub(crate) token: (&'static str, u64),
 }
@@ -92,7 +94,8 @@ fn serve(mut stream: &TcpStream, state: &Mutex<State>) -> io::Result<()> {
         let mut state = state.lock();
         state.requests.push(request.clone());
         let (status, e_tag, body) = state.answer(&request);
-        let (date, length) = (httpdate::fmt_http_date(SystemTime::now()), body.len());
+        let (date, length) =
+            (httpdate::fmt_http_date(state.date.unwrap_or_else(SystemTime::now)), body.len());
         let head =
             format!("HTTP/1.1 {status} X\r\netag: {e_tag}\r\ncontent-length: {length}\r\ndate: {date}\r\n");
         if state.fault == Fault::CutsWrites && request.method == "PUT" {

@@ -32,6 +32,8 @@ fn a_bad_url_is_refused_with_advice() {
         ("leases?endpoint=azurite:10000", "https://HOST"),
         ("leases?endpoint=https://host/?sig=hidden", "without a login or a query"),
         ("leases?endpoint=https://shop-secondary.blob.core.windows.net", "lags behind"),
+        ("leases?endpoint=https://shop-secondary.privatelink.blob.core.windows.net", "lags behind"),
+        ("leases?endpoint=https://shop-secondary.z12.blob.storage.azure.net", "lags behind"),
         ("leases?endpoint=http://host/shop-secondary/", "lags behind"),
         ("leases?endpoint=https://shop.blob.core.windows.net/leases", "container in its path"),
         ("leases?account=shop&endpoint=http://host/shop/leases", "container in its path"),

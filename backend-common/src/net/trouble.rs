@@ -99,7 +99,23 @@ pub fn tls_trouble(error: &(dyn StdError + 'static), schemes: Schemes) -> Option
             ErrorKind::PermissionDenied,
             "the server refuses the client certificate of tls_cert: it must be unexpired, issued for clients, and signed by an authority that the server trusts".to_owned(),
         )),
-        _ => config("the TLS handshake failed: check the versions and ciphers that the server accepts"),
+        Error::PeerIncompatible(_)
+        | Error::NoCertificatesPresented
+        | Error::UnsupportedNameType
+        | Error::NoApplicationProtocol
+        | Error::AlertReceived(
+            AlertDescription::AccessDenied
+            | AlertDescription::DecryptError
+            | AlertDescription::IllegalParameter
+            | AlertDescription::InsufficientSecurity
+            | AlertDescription::NoApplicationProtocol
+            | AlertDescription::UnrecognisedName,
+        ) => config("the TLS handshake failed: check the versions and ciphers that the server accepts"),
+        // Such as the alert of a server that is out of memory, or a damaged record.
+        _ => Some((
+            ErrorKind::Unavailable,
+            "the TLS connection failed: if that persists, check the server's log, and the versions and ciphers that it accepts".to_owned(),
+        )),
     }
 }
 
@@ -126,6 +142,17 @@ mod tests {
             for encrypted in [false, true] {
                 assert_eq!(io_trouble(kind, encrypted, SCHEMES).0, ErrorKind::Unavailable, "{kind}");
             }
+        }
+    }
+
+    #[test]
+    fn only_listed_tls_errors_are_permanent() {
+        for (error, kind) in [
+            (Error::AlertReceived(AlertDescription::InsufficientSecurity), ErrorKind::ConfigInvalid),
+            (Error::AlertReceived(AlertDescription::InternalError), ErrorKind::Unavailable),
+            (Error::DecryptError, ErrorKind::Unavailable),
+        ] {
+            assert_eq!(tls_trouble(&error, SCHEMES).expect("found").0, kind, "{error}");
         }
     }
 

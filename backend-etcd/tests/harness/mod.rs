@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use etcd_client::{AlarmAction, AlarmType, Client};
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, StartReplicaSet};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, OverTcp, StartReplicaSet, StartTroubledServer, Trouble, TroubledServer,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_etcd::{Endpoint, EtcdBackend, EtcdConfig, Secret};
 use leasehold_testkit::etcd::{EtcdCluster, EtcdOptions, EtcdServer};
@@ -16,6 +18,7 @@ use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
 
 mod replica_set;
+mod troubled;
 
 /// The prefix of the runs.
 pub const PREFIX: &str = "conformance";
@@ -166,6 +169,18 @@ impl Harness for Etcd {
         } else {
             Err("this deployment has one member")
         }
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        if !std::ptr::eq(self.started, &PLAIN) {
+            return Err("the plain deployment runs this case");
+        }
+        if trouble == Trouble::Throttling {
+            return Err("etcd throttles only while thousands of writes wait to be applied");
+        }
+        Ok(Box::pin(
+            async move { Ok(Box::new(troubled::Troubled::start(trouble)?) as Box<dyn TroubledServer>) },
+        ))
     }
 
     fn control(&self) -> &dyn ServerControl {

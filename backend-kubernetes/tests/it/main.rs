@@ -217,6 +217,22 @@ async fn a_failed_write_is_sent_once() {
 }
 
 #[tokio::test]
+async fn only_listed_statuses_are_permanent() {
+    let mock = Mock::start();
+    for (statuses, kind, effect) in [
+        (&[410, 421, 460][..], ErrorKind::Unavailable, Effect::Unknown),
+        (&[302, 400, 404, 422], ErrorKind::ConfigInvalid, Effect::None),
+        (&[403], ErrorKind::PermissionDenied, Effect::None),
+    ] {
+        for &status in statuses {
+            mock.state().failure = Some(status);
+            let error = try_once(&mock).await.expect_err("failed");
+            assert_eq!((error.kind(), error.effect()), (kind, effect), "{status}: {error}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn retry_after_holds_requests_back() {
     for retry_after in ["retry-after: 60\r\n", "retry-after: Thu, 01 Jan 2026 00:11:00 GMT\r\n"] {
         let mock = Mock::start();

@@ -1,7 +1,7 @@
 //! The API server of a test binary, and requests to it that do not go through the backend.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -33,7 +33,12 @@ pub(crate) fn config(namespace: &str, addr: SocketAddr, user: &str) -> Kubernete
 
 /// A request of the administrator. A `PATCH` merges.
 pub(crate) async fn request(method: &str, path: &str, body: Value) -> (u16, Value) {
-    let file = Kubeconfig::read_from(SERVER.admin()).expect("a kubeconfig");
+    request_with(&SERVER.admin(), method, path, body).await
+}
+
+/// A request of a kubeconfig's user. A reply that is not JSON, as when the server throttles, is `Null`.
+pub(crate) async fn request_with(kubeconfig: &Path, method: &str, path: &str, body: Value) -> (u16, Value) {
+    let file = Kubeconfig::read_from(kubeconfig).expect("a kubeconfig");
     let mut config = kube_client::Config::try_from(file).expect("a context");
     config.proxy_url = None;
     let kind = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
@@ -43,7 +48,7 @@ pub(crate) async fn request(method: &str, path: &str, body: Value) -> (u16, Valu
     let response = client.send(request.body(body.into()).expect("a request")).await.expect("a response");
     let status = response.status().as_u16();
     let bytes = response.into_body().collect_bytes().await.expect("a body");
-    (status, serde_json::from_slice(&bytes).expect("JSON"))
+    (status, serde_json::from_slice(&bytes).unwrap_or_default())
 }
 
 pub(crate) async fn create_namespace(name: &str) {

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use futures_util::future::join_all;
 use leasehold_backend_common::Secret;
 use leasehold_core::ReleaseRequest;
 use leasehold_mongodb::{AuthMechanism, role_script};
-use leasehold_testkit::Port;
 use leasehold_testkit::mongodb::MongoServer;
 use leasehold_testkit::mongodb::bson::{Bson, Document, doc};
 use leasehold_testkit::tls::{Identity, Pki};
+use leasehold_testkit::{Port, Scratch};
 use serde_json::Value;
 
 use super::*;
@@ -115,6 +116,54 @@ async fn a_wrong_or_missing_login_is_refused() {
     elsewhere.auth_source = Some("admin".to_owned());
     assert_refused(connect(&elsewhere).await, ErrorKind::PermissionDenied, "authSource");
     assert_refused(connect(&config(SERVER.addr(), "login")).await, ErrorKind::PermissionDenied, "log in");
+}
+
+#[tokio::test]
+async fn a_denial_names_the_database_and_offers_the_users_own() {
+    let mut config = user("placeless", &["readWrite"]);
+    (config.database, config.auth_source) = (None, Some("app".to_owned()));
+    assert_refused(
+        connect(&config).await,
+        ErrorKind::PermissionDenied,
+        "database leasehold: write /app after",
+    );
+}
+
+#[tokio::test]
+async fn no_call_fails_after_a_new_password_or_a_new_user_of_the_same_name() {
+    let (mut config, dir) = (user("rotated", &["readWrite"]), Scratch::in_memory());
+    let file = dir.join("password");
+    std::fs::write(&file, PASSWORD).expect("own directory");
+    let (login, params) =
+        (Some(("rotated".to_owned(), None)), [("password_file", file.display().to_string())]);
+    config.password =
+        MongodbConfig::from_params(false, &config.hosts, "app", login, params).expect("legal").password;
+    let backend = connect(&config).await.expect("connected");
+    // These need more sockets than the client has.
+    let burst = async |round: &str| {
+        let names: Vec<_> = (0..8).map(|at| format!("{round}{at}")).collect();
+        join_all(names.iter().map(|name| grant(&backend, name))).await
+    };
+
+    SERVER.run("app", doc! { "updateUser": "rotated", "pwd": "second" });
+    std::fs::write(&file, "second").expect("own directory");
+    burst("rotated").await;
+
+    SERVER.run("app", doc! { "dropUser": "rotated" });
+    SERVER.run("app", doc! { "createUser": "rotated", "pwd": "second", "roles": ["readWrite"] });
+    burst("recreated").await;
+
+    SERVER.run("app", doc! { "dropUser": "rotated" });
+    assert_refused(backend.acquire(&request("job")).await, ErrorKind::PermissionDenied, "rejected the login");
+    SERVER.run("app", doc! { "createUser": "rotated", "pwd": "second", "roles": ["readWrite"] });
+    burst("restored").await;
+}
+
+#[tokio::test]
+async fn a_server_without_a_load_balancer_names_that_parameter() {
+    let mut config = user("balanced", &["readWrite"]);
+    config.is_load_balanced = true;
+    assert_refused(connect(&config).await, ErrorKind::ConfigInvalid, "remove loadBalanced");
 }
 
 #[tokio::test]

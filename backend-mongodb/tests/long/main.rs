@@ -1,8 +1,12 @@
 //! Setup mistakes, logins, TLS, request counts and failovers, on real servers.
 
+mod combined;
 mod logins;
+mod passing;
 mod replication;
 mod requests;
+mod sharded;
+mod unproven;
 mod weakened;
 
 use std::net::SocketAddr;

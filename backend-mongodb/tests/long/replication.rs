@@ -1,6 +1,6 @@
 //! A replica set whose members fail.
 
-use leasehold_core::{Durability, LeaseClient, Page};
+use leasehold_core::{Durability, LeaseClient, Page, RenewAnswer, Renewal};
 use leasehold_testkit::mongodb::bson::doc;
 use leasehold_testkit::mongodb::{MongoServer, MongoSet};
 use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
@@ -8,7 +8,7 @@ use leasehold_testkit::proxy::{Action, Framing, Proxy, When};
 use super::*;
 
 /// The result of the first call that the store answers.
-async fn answered<T>(call: impl AsyncFn() -> Result<T, BackendError>) -> T {
+pub(crate) async fn answered<T>(call: impl AsyncFn() -> Result<T, BackendError>) -> T {
     let began = std::time::Instant::now();
     loop {
         match call().await {
@@ -90,7 +90,7 @@ async fn a_write_that_only_the_primary_has_is_no_grant() {
 }
 
 #[tokio::test]
-async fn a_waiter_adds_a_few_entries_a_second_to_the_oplog() {
+async fn only_the_refreshes_of_a_waiter_reach_the_oplog() {
     let server = MongoServer::start(&["--replSet=rs", "--oplogSize=64"]).expect("a server");
     server.run("admin", doc! { "replSetInitiate": {} });
     let config = config(server.addr(), "oplog");
@@ -115,7 +115,7 @@ async fn a_waiter_adds_a_few_entries_a_second_to_the_oplog() {
     let (after, ended) = oplog();
     let [entries, bytes] = [0, 1].map(|at| (after[at] - before[at]) / (ended - began).as_secs_f64());
     println!("{entries:.1} entries and {bytes:.0} bytes a second");
-    assert!(!waiter.is_finished() && (0.5..8.0).contains(&entries));
+    assert!(!waiter.is_finished() && (0.2..1.5).contains(&entries));
 }
 
 #[tokio::test]
@@ -129,4 +129,28 @@ async fn doctor_warns_about_an_arbiter() {
     data.run("admin", doc! { "replSetInitiate": { "_id": "rs", "members": members.as_slice() } });
     let backend = answered(async || connect(&config(data.addr(), "arbiter")).await).await;
     assert_eq!(findings(&backend).await, ["LH755: the primary lists an arbiter"]);
+}
+
+/// For some time, the secondary still reports its progress to the silent member, and the new primary learns of it only
+/// from heartbeats.
+#[tokio::test]
+async fn the_default_timeouts_renew_as_soon_as_a_silent_primary_is_replaced() {
+    let set = MongoSet::start().expect("a replica set");
+    let old = set.primary();
+    let config = MongodbConfig::new("127.0.0.1", old.addr().port());
+    let backend = answered(async || connect(&config).await).await;
+    let held = grant(&backend, "job").await;
+    let renew = async || {
+        let renewal = Renewal::new(held.claim(), held.ttl, WATCHDOG.context().now());
+        backend.renew(&[renewal]).await.remove(0)
+    };
+
+    assert!(old.proc().freeze());
+    renew().await.expect_err("the primary is silent");
+    let new = leasehold_testkit::eventually(6 * PATIENCE, "a member is elected", || {
+        set.others(old).find(|member| member.is_primary())
+    });
+    new.run("app", doc! { "insert": "plain", "documents": [{}], "writeConcern": { "w": "majority" } });
+    let answer = renew().await;
+    assert!(matches!(answer, Ok(RenewAnswer::Renewed { .. })), "{answer:?}");
 }

@@ -1,5 +1,6 @@
 //! Setup mistakes, privileges, TLS and `doctor`, on real servers.
 
+mod combined;
 mod growth;
 mod recovery;
 

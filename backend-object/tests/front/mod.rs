@@ -1,19 +1,30 @@
-//! An HTTP relay in front of an object store that can deny or throttle every request, as a gateway does.
+//! An HTTP relay in front of an object store that can deny, throttle or fail every request, as a gateway does.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use leasehold_conformance::Trouble;
 use leasehold_conformance::endurance::{Condition, Misconduct};
 use parking_lot::Mutex;
 
 /// Longer than a client's own pauses between its first retries.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
+/// How the relay answers in place of the server.
+#[derive(Clone, Copy)]
+enum Refusal {
+    Denial,
+    Throttling,
+    UnknownError,
+}
+
 #[derive(Default)]
 struct State {
-    condition: Option<Condition>,
+    refusal: Option<Refusal>,
+    /// Requests that lack this text are denied.
+    required: String,
     seen: Misconduct,
 }
 
@@ -38,11 +49,24 @@ impl Front {
 
     /// Answers every request with 429 for [`Condition::Throttling`], and otherwise with 403.
     pub(crate) fn begin(&self, condition: Condition) {
-        *self.state.lock() = State { condition: Some(condition), seen: Misconduct::default() };
+        let refusal = if condition == Condition::Throttling { Refusal::Throttling } else { Refusal::Denial };
+        *self.state.lock() = State { refusal: Some(refusal), ..State::default() };
+    }
+
+    /// For new credentials, it denies requests that lack `credential`, also after [`Front::end`].
+    pub(crate) fn begin_trouble(&self, trouble: Trouble, credential: &str) {
+        let mut state = self.state.lock();
+        match trouble {
+            Trouble::NewCredentials => credential.clone_into(&mut state.required),
+            Trouble::Throttling => state.refusal = Some(Refusal::Throttling),
+            _ => state.refusal = Some(Refusal::UnknownError),
+        }
     }
 
     pub(crate) fn end(&self) -> Misconduct {
-        std::mem::take(&mut *self.state.lock()).seen
+        let mut state = self.state.lock();
+        state.refusal = None;
+        std::mem::take(&mut state.seen)
     }
 }
 
@@ -67,21 +91,23 @@ fn pass_requests(mut client: &TcpStream, mut server: &TcpStream, state: &Mutex<S
     let (mut requests, mut quiet_until) = (BufReader::new(client), Instant::now());
     loop {
         let request = read_request(&mut requests)?;
-        let condition = {
+        let refusal = {
             let mut state = state.lock();
             state.seen.early_requests += u64::from(Instant::now() < quiet_until);
-            state.condition
+            let is_denied = !String::from_utf8_lossy(&request).contains(&state.required);
+            state.refusal.or(is_denied.then_some(Refusal::Denial))
         };
-        let head = match condition {
+        let head = match refusal {
             None => {
                 server.write_all(&request)?;
                 continue;
             }
-            Some(Condition::Throttling) => {
+            Some(Refusal::Throttling) => {
                 quiet_until = Instant::now() + RETRY_AFTER;
                 format!("429 Too Many Requests\r\nretry-after: {}", RETRY_AFTER.as_secs())
             }
-            Some(_) => "403 Forbidden".to_owned(),
+            Some(Refusal::Denial) => "403 Forbidden".to_owned(),
+            Some(Refusal::UnknownError) => "424 Failed Dependency".to_owned(),
         };
         client.write_all(format!("HTTP/1.1 {head}\r\ncontent-length: 0\r\n\r\n").as_bytes())?;
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use leasehold_backend_common::call::Call;
 use leasehold_core::backend::Rival;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, Grant, LeaseName, Mode as Hold,
-    QueueEntry, ReleaseRequest, Released, Semaphore, Token,
+    AcquireRequest, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, LeaseName,
+    Mode as Hold, QueueEntry, ReleaseRequest, Released, Semaphore, Token,
 };
 use sqlx::postgres::PgRow;
 
@@ -248,17 +248,32 @@ impl Store {
         const OP: &str = "release";
         let mut call = self.new_call(OP).releasing();
         self.overdue.forget(&request.claim.name, request.claim.owner);
-        let mut timed_out = None;
+        let (mut timed_out, mut may_have_ended) = (None, false);
         if self.config.mode == Mode::Advisory {
             // The session gets half of the time, which must cover a round trip.
             let deadline = call.first_deadline().max(self.now() + self.conn.pace.allowance() * 2);
             call = self.call_until(OP, deadline).releasing();
             match self.release_lock(call, request).await {
                 Ok(Some(released)) => return Ok(released),
-                Err(error) if error.kind() == ErrorKind::Timeout => timed_out = Some(error),
-                Ok(None) | Err(_) => {}
+                Ok(None) => {}
+                Err(error) => {
+                    may_have_ended = error.effect() == Effect::Unknown;
+                    timed_out = (error.kind() == ErrorKind::Timeout).then_some(error);
+                }
             }
         }
+        let released = self.release_row(call, request, timed_out).await;
+        released.map_err(|error| if may_have_ended { error.with_unknown_effect() } else { error })
+    }
+
+    /// Ends the grant in its row. `timed_out` is the error of an attempt on the lease's own session.
+    async fn release_row(
+        self: &Arc<Self>,
+        call: Call<'_>,
+        request: &ReleaseRequest,
+        timed_out: Option<BackendError>,
+    ) -> Result<Released, BackendError> {
+        const OP: &str = "release";
         let purpose = if request.claim.token.is_none() { self.clean_up_purpose() } else { Purpose::Calls };
         if self.release_as(call, purpose, request.claim.mode, request).await? {
             return Ok(Released::Released);

@@ -6,7 +6,10 @@ use std::sync::{Arc, LazyLock, Once};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, LossyServer, OverTcp, StartLossyServer};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, LossyServer, OverTcp, StartLossyServer, StartTroubledServer, Trouble,
+    TroubledServer,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_postgres::{
     Host, Mode, Namespace, Pooler, PostgresBackend, PostgresConfig, rights_sql, schema_sql,
@@ -15,8 +18,10 @@ use leasehold_testkit::postgres::{PgBouncer, PostgresOptions, PostgresServer};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 
 mod lossy;
+mod troubled;
 
 use lossy::Unsynced;
+use troubled::Troubled;
 
 /// A shared server, and how to reach it.
 pub struct Place {
@@ -189,6 +194,14 @@ impl Harness for Postgres {
         }
         let mode = self.mode;
         Ok(Box::pin(async move { Ok(Box::new(Unsynced::start(mode)?) as Box<dyn LossyServer>) }))
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        if !std::ptr::eq(self.place, &PLAIN) {
+            return Err("the plain deployments run this case");
+        }
+        let mode = self.mode;
+        Ok(Box::pin(async move { Ok(Box::new(Troubled::start(trouble, mode)?) as Box<dyn TroubledServer>) }))
     }
 
     fn control(&self) -> &dyn ServerControl {

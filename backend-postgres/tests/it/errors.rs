@@ -403,3 +403,27 @@ async fn full_disks() {
     assert!(error.is_retryable());
     assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }));
 }
+
+#[tokio::test]
+async fn only_listed_codes_are_permanent() {
+    let fixture = Fixture::new().await;
+    fixture.server.sql(
+        "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS
+         $$ BEGIN RAISE EXCEPTION 'planted' USING ERRCODE = NEW.name; END $$;
+         CREATE TRIGGER fail BEFORE INSERT ON leasehold.leases FOR EACH ROW EXECUTE FUNCTION fail()",
+    );
+    for (code, is_retryable, effect) in [
+        ("XX000", true, Effect::None),
+        ("58030", true, Effect::None),
+        ("53400", true, Effect::None),
+        ("40003", true, Effect::Unknown),
+        ("08007", true, Effect::Unknown),
+        ("22003", false, Effect::None),
+        ("42804", false, Effect::None),
+        ("54000", false, Effect::None),
+    ] {
+        let error = try_attempt(&fixture.backend, &request(code, TTL)).await.expect_err(code);
+        assert_eq!((error.is_retryable(), error.effect()), (is_retryable, effect), "{error}");
+        assert!(error.message().contains(code), "{error}");
+    }
+}

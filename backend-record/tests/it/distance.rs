@@ -2,6 +2,7 @@
 
 mod admission;
 mod burst;
+mod combined;
 mod crash;
 mod crowd;
 mod overload;
@@ -14,7 +15,9 @@ use leasehold_core::testing::TestStore;
 use leasehold_core::{
     BackendContext, BootTime, Lease, LeaseClient, Mode, RenewAnswer, Renewal, Settings, TryAcquire,
 };
-use leasehold_record::{Body, Options, Reading, RecordStore, Replacement, StoreError, Written, async_trait};
+use leasehold_record::{
+    Body, Options, Reading, RecordStore, Replacement, StoreError, Swap, Written, async_trait,
+};
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
@@ -132,6 +135,22 @@ impl RecordStore for Link {
     async fn replace_many(&mut self, records: &[Replacement]) -> Result<usize, StoreError> {
         let writes: Vec<_> = records.iter().map(|it| (&*it.key, Some(&*it.expected), &it.body)).collect();
         self.swap(&writes).await
+    }
+
+    async fn write_many(
+        &mut self,
+        swaps: &[Swap],
+        then: &[String],
+    ) -> Result<(Vec<Result<Written, StoreError>>, Vec<Reading>), StoreError> {
+        let writes: Vec<_> = swaps.iter().map(|it| (&*it.key, it.expected.as_deref(), &it.body)).collect();
+        self.swap(&writes).await?;
+        let (server, now_us) = (self.server.lock(), self.context.clock().unix_micros());
+        let result = |Swap { key, body, .. }: &Swap| match server.records.get(key) {
+            Some((version, _)) if *version == body.id => Ok(Written::Done(body.id.clone())),
+            _ => Ok(Written::Conflict),
+        };
+        let readings = then.iter().map(|key| Reading::new(server.records.get(key).cloned(), now_us));
+        Ok((swaps.iter().map(result).collect(), readings.collect()))
     }
 
     async fn handshake(&mut self) -> Result<bool, StoreError> {

@@ -8,12 +8,14 @@ mod golden;
 mod joint;
 mod keys;
 mod link;
+mod lying;
 mod readers;
 mod recovery;
 mod standby;
 #[path = "../support/mod.rs"]
 mod support;
 mod third_party;
+mod unproven;
 mod upkeep;
 mod verify;
 mod waiters;

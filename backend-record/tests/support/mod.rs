@@ -19,6 +19,8 @@ type Hook = Box<dyn FnMut(&mut Contents) + Send>;
 #[derive(Default)]
 pub(crate) struct Contents {
     pub(crate) records: BTreeMap<String, (String, Vec<u8>)>,
+    /// If set, these answer the unproven reads.
+    pub(crate) former_primary: Option<BTreeMap<String, (String, Vec<u8>)>>,
     /// Keys whose next write is applied, and then fails.
     pub(crate) lose_reply: HashSet<String>,
     /// Runs once, when a write of a lease has been decided and is about to arrive.
@@ -163,6 +165,20 @@ impl RecordStore for Connection {
         }
         let key = key.to_owned();
         self.send(move |contents, now_us| Reading::new(contents.records.get(&key).cloned(), now_us)).await
+    }
+
+    async fn read_unproven(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        let Some(records) = self.store.contents.lock().former_primary.clone() else {
+            return self.read_many(keys).await;
+        };
+        let keys = keys.to_vec();
+        self.send(move |_, now_us| {
+            let mut readings: Vec<_> =
+                keys.iter().map(|key| Reading::new(records.get(key).cloned(), now_us)).collect();
+            readings.iter_mut().for_each(|reading| reading.is_unproven = true);
+            readings
+        })
+        .await
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {

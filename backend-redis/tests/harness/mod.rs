@@ -10,6 +10,7 @@ use std::time::Duration;
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
 use leasehold_conformance::{
     Fault, FaultInjector, Harness, LossyServer, OverTcp, ReplicaSet, StartLossyServer, StartReplicaSet,
+    StartTroubledServer, Trouble, TroubledServer,
 };
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_redis::{Address, RedisBackend, RedisConfig, Secret};
@@ -21,9 +22,11 @@ use leasehold_testkit::tls::Pki;
 
 mod lossy;
 mod replica_set;
+mod troubled;
 
 use lossy::Snapshots;
 use replica_set::Pair;
+use troubled::Troubled;
 
 /// The namespace of the runs.
 pub const NAMESPACE: &str = "conformance";
@@ -243,6 +246,16 @@ impl Harness for Redis {
             return Err("the plain deployment runs this case");
         }
         Ok(Box::pin(async { Ok(Box::new(Snapshots::start()?) as Box<dyn LossyServer>) }))
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        if !std::ptr::eq(self.started, &PLAIN) {
+            return Err("the plain deployment runs this case");
+        }
+        let server = self.primary("");
+        Ok(Box::pin(
+            async move { Ok(Box::new(Troubled::start(server, trouble)?) as Box<dyn TroubledServer>) },
+        ))
     }
 
     fn control(&self) -> &dyn ServerControl {

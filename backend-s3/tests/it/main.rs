@@ -256,6 +256,31 @@ async fn a_throttled_credentials_service_is_unavailable() {
 }
 
 #[tokio::test]
+async fn only_listed_refusals_of_a_credentials_service_are_permanent() {
+    let (mock, dir) = (Mock::start(Fault::None), Scratch::new());
+    for (source, method, status, code, kind) in [
+        ("web-identity", "POST", 400, "IDPCommunicationError", ErrorKind::Unavailable),
+        ("web-identity", "POST", 400, "SomethingNew", ErrorKind::Unavailable),
+        (
+            "web-identity",
+            "POST",
+            400,
+            "InvalidIdentityToken<Message>Couldn't retrieve verification key",
+            ErrorKind::Unavailable,
+        ),
+        ("web-identity", "POST", 400, "InvalidIdentityToken", ErrorKind::PermissionDenied),
+        ("web-identity", "POST", 400, "ExpiredTokenException", ErrorKind::PermissionDenied),
+        ("container", "GET", 408, "", ErrorKind::Unavailable),
+        // A machine without a role.
+        ("instance", "GET", 404, "", ErrorKind::PermissionDenied),
+    ] {
+        mock.state().fault = Fault::Answers(method, status, code);
+        let config = parse(&format!("leases?credentials={source}"), &roles(&mock, &dir)).expect("valid");
+        assert_refused(connect(&config).await, kind, &format!("gave no keys (HTTP {status}"));
+    }
+}
+
+#[tokio::test]
 async fn a_server_that_cannot_be_trusted_is_refused() {
     for (fault, advice) in [
         (Fault::Ignores("If-None-Match"), "ignores If-None-Match"),
@@ -323,6 +348,22 @@ async fn only_throttling_proves_that_a_write_was_not_applied() {
         mock.state().fault = Fault::Answers("PUT", 503, code);
         let error = backend.acquire(&request("job")).await.expect_err(code);
         assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, effect), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn an_unlisted_refusal_is_retried_and_may_have_been_applied() {
+    let (mock, backend) = connected().await;
+    for (status, code) in [
+        (400, "KMS.KMSInternalException"),
+        (400, "SomethingNew"),
+        (404, "SomethingNew"),
+        (409, "SomethingNew"),
+    ] {
+        mock.state().fault = Fault::Answers("PUT", status, code);
+        let error = backend.acquire(&request("job")).await.expect_err(code);
+        assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::Unknown), "{error}");
+        assert!(error.message().contains(code), "{error}");
     }
 }
 

@@ -9,7 +9,9 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use leasehold_conformance::endurance::{self, Condition, Misconduct, ServerControl};
-use leasehold_conformance::{Fault, FaultInjector, Harness, OverTcp, StartReplicaSet};
+use leasehold_conformance::{
+    Fault, FaultInjector, Harness, OverTcp, StartReplicaSet, StartTroubledServer, Trouble, TroubledServer,
+};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_testkit::proxy::{Action, Ending, Framing, Proxy, When};
 use leasehold_testkit::tls::Pki;
@@ -20,6 +22,7 @@ use zookeeper_client::{Acl, Acls, AuthId, CreateMode, Permission};
 #[path = "../support/operator.rs"]
 mod operator;
 mod replica_set;
+mod troubled;
 #[path = "../support/warm.rs"]
 mod warm;
 
@@ -232,6 +235,18 @@ impl Harness for Zk {
         } else {
             Err("this deployment has one server")
         }
+    }
+
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        if !std::ptr::eq(self.server, &PLAIN) {
+            return Err("the plain deployment runs this case");
+        }
+        if trouble == Trouble::NewCredentials {
+            return Err("ZooKeeper accepts every digest login, and a client's nodes belong to its first");
+        }
+        Ok(Box::pin(async move {
+            Ok(Box::new(troubled::Troubled::start(plain(), trouble)?) as Box<dyn TroubledServer>)
+        }))
     }
 
     fn control(&self) -> &dyn ServerControl {

@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 
 use leasehold_testkit::Proc;
 
-use crate::common::suggested::{first, paste};
+use crate::common::suggested::{commands, first, paste};
 use crate::common::{Bench, field, finish_started};
 
 const HOLD: &str = "echo $LEASEHOLD_OWNER >$0; until [ -e go ]; do sleep 0.05; done";
@@ -115,4 +115,13 @@ fn a_forced_freeze_can_still_be_lifted() {
     assert!(bench.ran(&["inspect", "j"]).stdout.contains("is kept for"), "{forced:?}");
     paste(&bench, first(&forced.stdout));
     bench.assert_free("j");
+}
+
+#[test]
+fn without_a_cause_inspect_gives_no_all_clear_and_suggests_doctor() {
+    let bench = Bench::new();
+    let seen = bench.ran(&["inspect", "j"]).stdout;
+    assert!(seen.contains("may be unable to write"), "{seen}");
+    let doctor = format!("leasehold doctor --store {}", bench.url());
+    assert_eq!(commands(&seen).last(), Some(&doctor.as_str()), "{seen}");
 }

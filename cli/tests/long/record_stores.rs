@@ -55,8 +55,7 @@ fn mysql() {
     printed(&bench, &url, &["migrate", "plan", "--from", &used_source(&bench), "--to", &url]);
     assert_eq!(server.sql("SHOW TABLES"), "", "a plan creates nothing");
     commands_work(&bench, &url, "mysql");
-    // Each call takes several requests, and the suite has to be told.
-    let said = printed(&bench, &url, &["conformance", "--filter", "link/applied_call"]);
+    let said = printed(&bench, &url, &["conformance", "--filter", "link/lost_response"]);
     assert!(said.contains(" 1 passed"), "{said}");
 }
 

@@ -15,7 +15,7 @@ use crate::case::in_time;
 use crate::checker::{Bounds, Property, Verdict, judge};
 use crate::history::{Action, Event, Kind, Recorder};
 use crate::seed::{numbers, seed};
-use crate::{Bench, Failed, FailureKind, Fate, Node, Op};
+use crate::{Bench, Failed, Fate, Node, Op};
 
 /// Processes that contend.
 const NODES: usize = 3;
@@ -69,7 +69,7 @@ async fn contention(bench: &Bench, recorder: &Recorder, seed: u64) -> Result<(),
     for contender in contenders {
         failures.extend(contender.await?.err());
     }
-    if let Some(failed) = failures.into_iter().min_by_key(|failed| failed.kind() != FailureKind::Safety) {
+    if let Some(failed) = failures.into_iter().max_by_key(|failed| failed.kind().gravity()) {
         return Err(failed);
     }
     // What was given up has its time, and then nothing is left.

@@ -1,17 +1,13 @@
-//! A call whose caller never gets the response, at each of the call's requests in turn.
+//! An acquire that its caller abandons, at each of its requests in turn.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::future::maybe_done;
-use leasehold_core::{
-    AcquireRequest, BackendError, Effect, Grant, LeaseBackend, ReleaseRequest, Released, Renewal,
-};
-use leasehold_fault_proxy::{Action, Ending, When};
+use leasehold_core::{AcquireRequest, BackendError, LeaseBackend, ReleaseRequest, Released};
 
 use super::SOON;
 use crate::case::check;
-use crate::checker::Property;
 use crate::valve::{Armed, Valve};
 use crate::{Bench, Failed, Node};
 
@@ -91,74 +87,5 @@ pub(crate) async fn abandoned_acquire_leaves_no_grant(bench: Bench) -> Result<()
         let is_free = async || Ok(b.store.behind().inspect(name).await?.holder().is_none().then_some(()));
         bench.until(&what, SOON, is_free).await?;
     }
-    Ok(())
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Call {
-    Acquire,
-    Renew,
-    Release,
-}
-
-/// A call that was applied never reports `Effect::None`, whichever of its responses is lost. (I5)
-pub(crate) async fn lost_response_hides_no_effect(bench: Bench) -> Result<(), Failed> {
-    let (a, link) = bench.linked_node().await?;
-    let b = bench.node().await?;
-    bench.excuse(Property::H9);
-    // If a lease ends with its connection, a free name does not show that the release was applied.
-    let calls: &[Call] = match bench.leases_outlive_connections() {
-        true => &[Call::Acquire, Call::Renew, Call::Release],
-        false => &[Call::Acquire],
-    };
-    let mut lost = 0;
-    for &call in calls {
-        for passing in 0..REQUESTS_MAX {
-            let mut request = warmed_up(&bench, &a).await?;
-            let short = a.long_ttl() / 4;
-            let mut grant = None;
-            if call != Call::Acquire {
-                request.store_ttl = short;
-                let held = a.granted(&request).await?;
-                let renew =
-                    async || a.store.renew(&[Renewal::new(held.claim(), short, bench.now())]).await.remove(0);
-                answered(&bench, "a renewal", renew).await?;
-                grant = Some(held);
-            }
-            let claim = grant.as_ref().map_or(request.claim(), Grant::claim);
-            let pass = link.times(passing, When::reply(), Action::Delay(Duration::ZERO));
-            let lose = link.once(When::reply(), Action::Lose(Ending::Reset));
-            let result = match call {
-                Call::Acquire => a.store.acquire(&request).await.map(drop),
-                Call::Renew => {
-                    a.store.renew(&[Renewal::new(claim, a.long_ttl(), bench.now())]).await.remove(0).map(drop)
-                }
-                Call::Release => a.store.release(&ReleaseRequest::new(claim, bench.now())).await.map(drop),
-            };
-            lose.cancel();
-            pass.cancel();
-            if let Some(error) = result.err().filter(|error| error.effect() == Effect::None) {
-                let seen = b.store.behind().inspect(&request.name).await?;
-                let is_applied = match call {
-                    Call::Acquire => seen.holder().is_some(),
-                    Call::Renew => seen.free_in > Some(short * 2),
-                    Call::Release => seen.holder().is_none(),
-                };
-                check!(
-                    !is_applied,
-                    "expected `Effect::Unknown` after response {} was lost: {call:?} of {} was applied, but its error \
-                     has `Effect::None`: {error}",
-                    passing + 1,
-                    request.name
-                );
-            }
-            release(&bench, &a, &request).await?;
-            if lose.hits() == 0 {
-                break;
-            }
-            lost += 1;
-        }
-    }
-    check!(lost > 0, "expected to lose a response, but none passed through the harness's proxy address");
     Ok(())
 }

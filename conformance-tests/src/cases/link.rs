@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 use super::fault::ends_before_a_rival_begins;
 use super::wait::{acquiring, still_waiting};
 use super::{SOON, becomes_free, deadline, not_expired};
-use crate::case::{check, in_time, take};
+use crate::case::{check, take};
 use crate::checker::Property;
 use crate::{Bench, Failed, Node, Op};
 
@@ -25,8 +25,6 @@ const RECONNECT_WITHIN: Duration = Duration::from_secs(5);
 /// How much later each reply arrives. A call of twenty round trips still takes less than a second. Any delay exposes an
 /// anchor that is read after the reply, unless the case is descheduled for as long in every one of its nine calls.
 const LATE: Duration = Duration::from_millis(40);
-/// How long a request may take to be applied whose reply is held back.
-const APPLIED_WITHIN: Duration = Duration::from_secs(5);
 
 /// The calls of a backend that a broken connection may hit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -235,88 +233,6 @@ pub(crate) async fn call_ends_although_the_store_hangs(bench: Bench) -> Result<(
     let works = async || Ok(a.store.inspect(&grants[0].name).await.ok());
     bench.until("a call succeeds after the network has recovered", RECONNECT_WITHIN, works).await?;
     Ok(())
-}
-
-/// I5: if the connection breaks after a request was applied, the error has `Effect::Unknown`, not `Effect::None`. A
-/// call of several requests applies nothing before its last one.
-pub(crate) async fn applied_call_is_not_called_harmless(bench: Bench) -> Result<(), Failed> {
-    let (a, link) = bench.linked_node().await?;
-    let b = bench.node().await?;
-    bench.excuse(Property::H9);
-    let mut applied = 0;
-    for ending in Ending::ALL {
-        for call in [Call::Acquire, Call::Renew, Call::Release] {
-            let mut done = break_before_the_reply(&bench, (&a, &b), &link, call, ending).await?;
-            // Until it has recovered from the last break, a client may read before it writes.
-            if !done && call != Call::Renew && bench.calls_are_one_request() {
-                bench.pass(a.ttl()).await;
-                done = break_before_the_reply(&bench, (&a, &b), &link, call, ending).await?;
-            }
-            // A client that remembers its grant can release it in one request, whatever its other calls take.
-            applied += u32::from(done && (call != Call::Release || bench.calls_are_one_request()));
-        }
-    }
-    if bench.calls_are_one_request() {
-        in_time!(
-            applied >= 4,
-            "only {applied} of 6 requests were applied without a reply. If one call takes several requests, declare that with `Store::in_several_requests`"
-        );
-    } else {
-        check!(
-            applied == 0,
-            "expected no acquire or renewal to be applied before its first response, as `in_several_requests` declares, but {applied} were"
-        );
-    }
-    Ok(())
-}
-
-/// Breaks the connection of `a` during one call, and checks its error. Returns whether `b` saw the call applied.
-async fn break_before_the_reply(
-    bench: &Bench,
-    (a, b): (&Node, &Node),
-    link: &Proxy,
-    call: Call,
-    ending: Ending,
-) -> Result<bool, Failed> {
-    // A call of each kind is answered before: what is sent once is sent by then.
-    let mut on = soon(bench, "a grant", async || warmed_up(bench, a).await).await?;
-    if call == Call::Acquire {
-        take!(a.release(&on.claim()).await?, Released::Released => (), "expected `Released` from the holder's release, got");
-        // The same name: the first grant of a name may need an answer before it is asked for.
-        on = Grant::of(&a.request(&on.name, a.long_ttl()), on.token);
-    }
-    let before = b.store_inspect(&on.name).await?.free_in;
-    link.block(Direction::ToClient);
-    let running = start(bench, a, call, &on);
-    let is_applied = async || {
-        let seen = b.store_inspect(&on.name).await?;
-        let done = match call {
-            Call::Acquire => seen.holder().is_some(),
-            Call::Renew => seen.free_in > before.map(|left| left + a.ttl()),
-            _ => seen.holder().is_none(),
-        };
-        // A call of several requests may wait for its first reply.
-        Ok((done || running.is_finished()).then_some(done))
-    };
-    let done = bench.until("the request is applied", APPLIED_WITHIN, is_applied).await;
-    ending.strike(link);
-    link.unblock(Direction::ToClient);
-    let done = done.is_ok_and(|(done, _)| done);
-    let what = format!("{call:?} ends after its connection was {ending:?}");
-    bench.until_true(&what, CALL_MAX, || running.is_finished()).await?;
-    // Asked again on a new connection it may have been answered.
-    if let Err(error) = running.await?
-        && done
-    {
-        let told = error.effect() == Effect::Unknown;
-        check!(
-            told,
-            "expected `Effect::Unknown`: {call:?} was applied, but its error has `Effect::None`: {error:?}"
-        );
-    }
-    let works = async || Ok(a.store.inspect(&on.name).await.ok());
-    bench.until("a call succeeds after the network has recovered", RECONNECT_WITHIN, works).await?;
-    Ok(done)
 }
 
 /// A grant with a ttl that is not the longest, after one call of each kind.

@@ -5,6 +5,7 @@ pub(crate) mod atomic;
 pub(crate) mod atomic_fence;
 pub(crate) mod atomic_floor;
 pub(crate) mod bounds;
+pub(crate) mod broken;
 pub(crate) mod cancel;
 pub(crate) mod clock;
 pub(crate) mod collection;
@@ -45,6 +46,7 @@ pub(crate) mod semaphore;
 pub(crate) mod shared;
 pub(crate) mod skew;
 pub(crate) mod store_rules;
+pub(crate) mod trouble;
 pub(crate) mod wait;
 pub(crate) mod waiters;
 

@@ -10,7 +10,7 @@ use leasehold_core::{
 
 use crate::case::{check, in_time, take};
 use crate::history::Recorder;
-use crate::{Bench, Failed, FailureKind, Node};
+use crate::{Bench, Failed, Node};
 
 /// I1: while a grant is unexpired, every other owner is refused the name.
 pub(crate) async fn second_holder_is_refused(bench: Bench) -> Result<(), Failed> {
@@ -177,7 +177,7 @@ pub(crate) async fn racing_tasks_are_inside_one_by_one(bench: Bench) -> Result<(
     runtime.shutdown_background();
     // A racer's timeout must not hide another's safety failure.
     let failures = raced?.into_iter().filter_map(Result::err);
-    if let Some(failed) = failures.min_by_key(|failed| failed.kind() != FailureKind::Safety) {
+    if let Some(failed) = failures.max_by_key(|failed| failed.kind().gravity()) {
         return Err(failed);
     }
     let tokens = tokens.lock().expect("no panic under it");

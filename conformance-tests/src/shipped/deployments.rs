@@ -57,6 +57,9 @@ const CORRUPT: Need = Need::Fault(Fault::CorruptRecord);
 const NO_REPLY: Need = Need::Fault(Fault::LoseNextReply);
 const LINK: Need = Need::Link;
 const STALL: Need = Need::STALL;
+const LOGIN: Need = Need::NEW_CREDENTIALS;
+const BUSY: Need = Need::THROTTLED;
+const UNKNOWN: Need = Need::UNKNOWN_ERROR;
 const CLOCK: Need = Need::ContextClock;
 /// What every deployment meets.
 const COMMON: &[Need] =
@@ -79,27 +82,28 @@ const DEPLOYMENTS: &[Deployment] = &[
     deployment("quorum", &[Examine, Movable], COMPOSED),
     deployment("migrating-", &[Examine, SharedLocks], COMPOSED),
     deployment("sqlite", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters], &[CLOCK, STALL]),
-    deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS, Need::LOST_WRITES]),
+    deployment("redis", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS, Need::LOST_WRITES, LOGIN, BUSY, UNKNOWN]),
     deployment("redis-tls", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::PERMITS]),
     deployment("redis-sentinel", &[Examine, Movable, Member, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::PERMITS, Need::FAILOVER]),
     deployment("redis-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[Need::READER_LIST, Need::FAILOVER]),
-    deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS, Need::LOST_WRITES]),
+    deployment("postgres", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS, Need::LOST_WRITES, LOGIN, BUSY, UNKNOWN]),
     deployment("postgres-standby", &[Examine, Movable, Member, Audit, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
     deployment("postgres-pooler", &[Examine, Movable, Member, Audit, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, NO_REPLY, Need::READER_LIST, Need::PERMITS]),
-    deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe, Waiters, Forgetful], &[LINK, Need::LOST_WRITES]),
+    deployment("postgres-advisory", &[Examine, Movable, Audit, Fifo, Observe, Waiters, Forgetful], &[LINK, Need::LOST_WRITES, LOGIN, BUSY, UNKNOWN]),
     deployment("record-exact", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST]),
     deployment("record-coarse", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[CLOCK, STALL, NO_REPLY, Need::READER_LIST]),
-    deployment("mysql", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::LOST_WRITES]),
-    deployment("mongodb", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST]),
+    deployment("mysql", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters, Forgetful], &[LINK, Need::READER_LIST, Need::LOST_WRITES, LOGIN, BUSY, UNKNOWN]),
+    deployment("mongodb", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST, LOGIN, BUSY, UNKNOWN]),
     deployment("mongodb-set", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST, Need::FAILOVER]),
-    deployment("k8s", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK]),
+    deployment("mongodb-", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST]),
+    deployment("k8s", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK, LOGIN, BUSY, UNKNOWN]),
     deployment("k8s-queue", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::READER_LIST]),
-    deployment("s3", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK]),
-    deployment("az", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK]),
-    deployment("etcd", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY]),
+    deployment("s3", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK, LOGIN, BUSY, UNKNOWN]),
+    deployment("az", &[Examine, Movable, SharedLocks, Observe, Convert], &[LINK, LOGIN, BUSY, UNKNOWN]),
+    deployment("etcd", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY, LOGIN, UNKNOWN]),
     deployment("etcd-tls", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK]),
     deployment("etcd-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::FAILOVER]),
-    deployment("zk", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY]),
+    deployment("zk", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, NO_REPLY, BUSY, UNKNOWN]),
     deployment("zk-tls", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK]),
     deployment("zk-cluster", &[Examine, Movable, Fifo, SharedLocks, Observe, Convert, Waiters], &[LINK, Need::FAILOVER]),
 ];

@@ -44,6 +44,11 @@ const DEFECTS: &[(Defect, &str, &[&str])] = &[
     ),
     (Defect::RenewsBeforeReplicating, "StrangerRenewsBeforeReplicating", &["but the name becomes free"]),
     (Defect::HidesRestarts, "StrangerHidesRestarts", &["must offer `Facets::forgetful`"]),
+    (Defect::SwallowsErrors, "StrangerSwallowsErrors", &["reported success, but the store does not have it"]),
+    (Defect::KeepsItsPassword, "StrangerKeepsItsPassword", &["the server says denied"]),
+    (Defect::HangsUpWhenThrottled, "StrangerHangsUpWhenThrottled", &["to keep its connections"]),
+    (Defect::InsistsWhenThrottled, "StrangerInsistsWhenThrottled", &["to back off"]),
+    (Defect::GivesUpAtUnknownErrors, "StrangerGivesUpAtUnknownErrors", &["expected a retryable error"]),
 ];
 
 /// With and without a defect. More patience only makes the wait for what never comes longer.

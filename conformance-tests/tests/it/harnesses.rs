@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use leasehold_conformance::{Coverage, FailureKind, Outcome, ReplicaSet, Row, Store, Suite};
+use leasehold_conformance::{Coverage, FailureKind, Outcome, ReplicaSet, Row, Store, Suite, Trouble};
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, MemoryBackend, async_trait};
 
 use crate::defects::client::{Defect, Stranger};
 use crate::defects::server;
-use crate::defects::store::{self, Replicated};
+use crate::defects::store::{self, Replicated, Troubled};
 
 const FAILOVER: &str = "failover/";
 
@@ -81,6 +81,26 @@ fn a_hook_that_fails_or_holds_nothing_back_is_a_harness_error() {
         let (_, rows) = run(move || bare(server).with_replica_set(start), FAILOVER);
         assert_eq!(rows[0].failure, Some(FailureKind::Harness), "{rows:?}");
         assert!(matches!(&rows[0].outcome, Outcome::Failed(why) if why.contains(words)), "{rows:?}");
+    }
+}
+
+#[test]
+fn a_trouble_is_skipped_without_its_hook_and_a_harness_error_if_the_hook_causes_none() {
+    let server = server::start().expect("a server");
+    // A new password refuses no request on an open connection.
+    let idle = || async { Troubled::start(Trouble::NewCredentials, None) };
+    let (_, rows) = run(move || bare(server).with_troubled_server(Trouble::Throttling, idle), "trouble/");
+    assert_eq!(rows.len(), 3);
+    for row in rows {
+        match &row.outcome {
+            Outcome::Ignored(why) => {
+                assert!(why.contains("troubled_server") && !row.case.name.contains("throttled"))
+            }
+            _ => assert!(
+                row.case.name.contains("throttled") && row.failure == Some(FailureKind::Harness),
+                "{row:?}"
+            ),
+        }
     }
 }
 

@@ -51,6 +51,16 @@ pub(crate) enum Defect {
     RenewsBeforeReplicating,
     /// The server can lose grants, and the client does not report its incarnation.
     HidesRestarts,
+    /// A release that fails is reported as done.
+    SwallowsErrors,
+    /// The password is read only once.
+    KeepsItsPassword,
+    /// A connection on which the server has throttled is dropped.
+    HangsUpWhenThrottled,
+    /// A throttled request is repeated many times without a pause.
+    InsistsWhenThrottled,
+    /// An error code that is not listed is permanent.
+    GivesUpAtUnknownErrors,
 }
 
 #[derive(Debug)]
@@ -71,6 +81,8 @@ pub(crate) struct Stranger {
     profile: Profile,
     /// Of a server that can lose grants. Its harness keeps it current.
     pub(crate) incarnation: Option<Arc<LatestIncarnation>>,
+    /// Stands for a password file. With one, each new connection logs in.
+    pub(crate) password: Option<Arc<Mutex<String>>>,
 }
 
 /// Why a call failed, and whether its request had been sent.
@@ -90,8 +102,16 @@ impl Stranger {
             Arc::new(Mutex::new(Line::None)),
             Profile::new("stranger").with_durability(Durability::Replicated),
         );
-        let stranger =
-            Stranger { addr, defect, line, closed: Arc::default(), context, profile, incarnation: None };
+        let stranger = Stranger {
+            addr,
+            defect,
+            line,
+            closed: Arc::default(),
+            context,
+            profile,
+            incarnation: None,
+            password: None,
+        };
         stranger.call("connect", "inspect\tx\t-\t0\t-\t-".to_owned()).await?;
         Ok(stranger)
     }
@@ -114,8 +134,20 @@ impl Stranger {
             message: format!("the call was not driven to its end: {why}"),
         };
         match self.context.io().spawn(async move { this.exchange(&request).await }).await {
+            Ok(Ok(answer)) if answer[0] == "error" => Err(self.refused(op, &answer[1])),
             Ok(answer) => answer.map_err(broken),
             Err(why) => Err(broken(gone(&why))),
+        }
+    }
+
+    fn refused(&self, op: &'static str, code: &str) -> BackendError {
+        let error =
+            |kind| BackendError::new(kind, Effect::None, "stranger", op, format!("the server says {code}"));
+        match code {
+            "denied" => error(ErrorKind::PermissionDenied).with_refused_connection(),
+            "busy" => error(ErrorKind::Unavailable),
+            _ if self.defect == Some(Defect::GivesUpAtUnknownErrors) => error(ErrorKind::ConfigInvalid),
+            _ => error(ErrorKind::Unavailable).with_unknown_effect(),
         }
     }
 
@@ -128,6 +160,15 @@ impl Stranger {
                 *line = Line::None;
                 tokio::time::sleep(Duration::from_millis(10)).await;
                 answer = self.ask(&mut line, request, &sent).await;
+            }
+            if answer.as_ref().is_ok_and(|answer| answer == &["error", "busy"]) {
+                if self.defect == Some(Defect::HangsUpWhenThrottled) {
+                    *line = Line::None;
+                } else if self.defect == Some(Defect::InsistsWhenThrottled) {
+                    for _ in 0..50 {
+                        answer = self.ask(&mut line, request, &sent).await;
+                    }
+                }
             }
             if answer.is_err() {
                 *line = if self.defect == Some(Defect::NeverReconnects) { Line::Broken } else { Line::None };
@@ -151,20 +192,24 @@ impl Stranger {
             Line::None => {
                 let stream = TcpStream::connect(self.addr).await?;
                 stream.set_nodelay(true)?;
-                BufReader::new(stream)
+                let mut stream = BufReader::new(stream);
+                if let Some(password) = &self.password {
+                    let login = format!("login\t{}", password.lock().await);
+                    let answer = round_trip(&mut stream, &login).await?;
+                    if answer[0] == "error" {
+                        return Ok(answer);
+                    }
+                }
+                stream
             }
             Line::Broken => return Err(std::io::Error::other("the connection is broken")),
         };
         sent.store(true, Ordering::SeqCst);
-        stream.write_all(format!("{request}\n").as_bytes()).await?;
-        let mut answer = String::new();
-        if stream.read_line(&mut answer).await? == 0 {
-            return Err(std::io::Error::other("the server closed the connection"));
-        }
+        let answer = round_trip(&mut stream, request).await?;
         if self.defect != Some(Defect::ConnectsForEachCall) {
             *line = Line::Open(stream);
         }
-        Ok(answer.trim_end_matches('\n').split('\t').map(str::to_owned).collect())
+        Ok(answer)
     }
 
     /// What counts as the moment before the request.
@@ -176,6 +221,15 @@ impl Stranger {
         let message = format!("{answer:?} is no answer");
         BackendError::new(ErrorKind::Corrupt, Effect::Unknown, "stranger", op, message)
     }
+}
+
+async fn round_trip(stream: &mut BufReader<TcpStream>, request: &str) -> std::io::Result<Vec<String>> {
+    stream.write_all(format!("{request}\n").as_bytes()).await?;
+    let mut answer = String::new();
+    if stream.read_line(&mut answer).await? == 0 {
+        return Err(std::io::Error::other("the server closed the connection"));
+    }
+    Ok(answer.trim_end_matches('\n').split('\t').map(str::to_owned).collect())
 }
 
 /// The record in an answer, and the server's time.
@@ -255,7 +309,10 @@ impl LeaseBackend for Stranger {
             return Ok(Released::Released);
         }
         let line = format!("release\t{name}\t{owner}\t{}\t-\t-", request.keep_for.as_nanos());
-        let answer = self.call("release", line).await?;
+        let answer = match self.call("release", line).await {
+            Err(_) if self.defect == Some(Defect::SwallowsErrors) => return Ok(Released::Released),
+            answer => answer?,
+        };
         Ok(match record(&answer) {
             Some((held, now)) => Released::NotHeld { by: held.view(now) },
             None if answer[0] == "released" => Released::Released,

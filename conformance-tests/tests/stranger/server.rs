@@ -54,6 +54,10 @@ pub(crate) struct State {
     /// What a restart finds.
     saved: HashMap<String, Record>,
     floor: Option<Token>,
+    /// What a login must give.
+    pub(crate) password: String,
+    /// The error code with which every request is answered.
+    pub(crate) refusal: Option<&'static str>,
 }
 
 impl State {
@@ -78,6 +82,12 @@ impl State {
     /// None for what is no request, and for a write that the replica lacks: the connection is closed then.
     fn answer(&mut self, line: &str) -> Option<String> {
         let fields: Vec<&str> = line.split('\t').collect();
+        match (&fields[..], self.refusal) {
+            (["login", password], _) if *password == self.password => return Some("welcome".to_owned()),
+            (["login", _], _) => return Some("error\tdenied".to_owned()),
+            (_, Some(code)) => return Some(format!("error\t{code}")),
+            _ => {}
+        }
         let [op, name, owner, nanos, floor, info] = fields[..] else { return None };
         let (op, now) = match op.split_once('@') {
             Some((op, clients_nanos)) => (op, BootTime::from_nanos(clients_nanos.parse().ok()?)),

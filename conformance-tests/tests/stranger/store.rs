@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
-use leasehold_conformance::{LossyServer, ReplicaSet, Store};
+use leasehold_conformance::{LossyServer, OverTcp, ReplicaSet, Store, Trouble, TroubledServer};
 use leasehold_core::backend::{Incarnation, LatestIncarnation};
 use leasehold_core::{BackendContext, BackendError, Clock, LeaseBackend, SystemClock, async_trait};
 
@@ -23,11 +23,17 @@ async fn at(
 
 /// With this defect, or none.
 pub(crate) fn of(defect: Option<Defect>) -> Store {
-    Store::of_any("stranger", move |context| at(*SERVER, defect, context))
+    let store = Store::of_any("stranger", move |context| at(*SERVER, defect, context))
         .over_tcp(*SERVER, move |context, addr| at(addr, defect, context))
         .reconnecting_with_backoff()
         .with_replica_set(move || async move { Replicated::start(defect) })
-        .with_lossy_server(move || async move { Lossy::start(defect) })
+        .with_lossy_server(move || async move { Lossy::start(defect) });
+    [Trouble::NewCredentials, Trouble::Throttling, Trouble::UnknownError].into_iter().fold(
+        store,
+        |store, trouble| {
+            store.with_troubled_server(trouble, move || async move { Troubled::start(trouble, defect) })
+        },
+    )
 }
 
 /// A server of its own, whose replica takes over at the same address.
@@ -102,6 +108,61 @@ impl LossyServer for Lossy {
         let mut state = self.server.state.lock().map_err(|e| e.to_string())?;
         state.restart();
         self.become_process("second", Duration::ZERO);
+        Ok(())
+    }
+}
+
+/// A server of its own, which changes its password or refuses every request.
+pub(crate) struct Troubled {
+    server: Replicated,
+    trouble: Trouble,
+    password: Arc<tokio::sync::Mutex<String>>,
+    defect: Option<Defect>,
+}
+
+impl Troubled {
+    pub(crate) fn start(trouble: Trouble, defect: Option<Defect>) -> Result<Self, String> {
+        Ok(Troubled { server: Replicated::start(None)?, trouble, password: Arc::default(), defect })
+    }
+}
+
+#[async_trait]
+impl OverTcp for Troubled {
+    fn server(&self) -> SocketAddr {
+        self.server.addr
+    }
+
+    async fn connect_at(
+        &self,
+        context: BackendContext,
+        addr: SocketAddr,
+    ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
+        let mut client = Stranger::connect(addr, self.defect, context).await?;
+        client.password = Some(match self.defect == Some(Defect::KeepsItsPassword) {
+            true => Arc::new(self.password.lock().await.clone().into()),
+            false => Arc::clone(&self.password),
+        });
+        Ok(Arc::new(client))
+    }
+}
+
+#[async_trait]
+impl TroubledServer for Troubled {
+    async fn begin(&self) -> Result<(), String> {
+        let mut state = self.server.state.lock().map_err(|e| e.to_string())?;
+        match self.trouble {
+            Trouble::NewCredentials => state.password.push('+'),
+            Trouble::Throttling => state.refusal = Some("busy"),
+            _ => state.refusal = Some("something new"),
+        }
+        Ok(())
+    }
+
+    async fn end(&self) -> Result<(), String> {
+        let mut password = self.password.lock().await;
+        let mut state = self.server.state.lock().map_err(|e| e.to_string())?;
+        state.refusal = None;
+        password.clone_from(&state.password);
         Ok(())
     }
 }

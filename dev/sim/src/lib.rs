@@ -25,6 +25,9 @@ mod work;
 
 // The store of `records` and `waiting-records`, which are `leases` and `waiting` through the record layer.
 mod records;
+// Its failovers in `replicated` and `waiting-replicated`.
+mod audit;
+mod replicas;
 
 // The scenarios `standby` and `crowd`, on that store.
 mod crowd;
@@ -40,4 +43,4 @@ pub use counts::Counts;
 pub use records::StoreDefect;
 pub use recovery::simulate_recovery;
 pub use search::{Outcome, Scenario, search};
-pub use waiting::{Load, Modes, Wrap, simulate_behind, simulate_on_records};
+pub use waiting::{Load, Modes, Wrap, simulate_behind, simulate_on_records, simulate_on_replicas};

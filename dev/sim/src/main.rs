@@ -8,8 +8,10 @@ use std::time::{Duration, Instant};
 use leasehold_sim::{Counts, Scenario, search};
 
 const USAGE: &str = "usage: cargo xtask sim [OPTION...]
-  --scenario NAME,...         only leases, waiting, records, waiting-records, standby, failover, crowd or recovery (default: all)
-  --seeds N                   search N seeds (default: 2000, 300 of records, 600 of waiting-records, 200 of standby, 30 of crowd)
+  --scenario NAME,...         only leases, waiting, records, waiting-records, replicated, waiting-replicated, standby, failover,
+                              crowd or recovery (default: all)
+  --seeds N                   search N seeds (default: 2000, 300 of records and replicated, 600 of waiting-records and
+                              waiting-replicated, 200 of standby, 30 of crowd)
   --from SEED                 start the search at this seed (default: 0)
   --seconds N                 start no further seed after N seconds
   --jobs N                    use N threads (default: one per core)
@@ -92,9 +94,9 @@ fn run_search(scenario: Scenario, options: &Options) -> bool {
     let seeds = seeds.unwrap_or(match scenario {
         Scenario::Leases | Scenario::Waiting | Scenario::Failover | Scenario::Recovery => 2_000,
         // Waiters poll, so a run takes several times as long.
-        Scenario::Records => 300,
+        Scenario::Records | Scenario::Replicated => 300,
         // Only one run in a hundred compares the order of two permits.
-        Scenario::WaitingRecords => 600,
+        Scenario::WaitingRecords | Scenario::WaitingReplicated => 600,
         Scenario::Standby => 200,
         Scenario::Crowd => 30,
     });

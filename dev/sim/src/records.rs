@@ -2,21 +2,23 @@
 //!
 //! Every read and write is a message of its own, so writes arrive late, out of order, or without a reply.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use leasehold_core::{BackendContext, Clock, Effect, OwnerId};
+use leasehold_core::{BackendContext, Clock, Effect, ErrorKind, LeaseBackend, LeaseName, OwnerId};
 use leasehold_record::{
-    Body, Options, Reading, RecordBackend, RecordStore, StoreError, Written, async_trait,
+    Body, Options, Reading, RecordBackend, RecordStore, StoreError, Swap, Written, async_trait,
 };
 
+use crate::audit::Audited;
 use crate::clock::{MachineClock, TrueTime};
 use crate::cluster::Cluster;
 use crate::counts::Counts;
 use crate::net::Net;
+use crate::replicas::Failovers;
 
 /// What has to happen in a search of `records` that is to prove something.
 pub(crate) const REQUIRED: &[&str] = &[
@@ -52,6 +54,8 @@ pub enum StoreDefect {
     StaleReads,
     /// One server's clock is 20 s further ahead than the store declares.
     UndeclaredSkew,
+    /// A former primary's unproven readings are not marked as such.
+    UnmarkedReads,
 }
 
 /// What the keys of the readers' mailboxes begin with.
@@ -60,7 +64,7 @@ const REPLICA_LAG_US: u64 = 50_000;
 const UNDECLARED_SKEW_US: u64 = 20_000_000;
 
 /// Every write of each key, with the store's time.
-type Contents = BTreeMap<String, Vec<(u64, Body)>>;
+pub(crate) type Contents = BTreeMap<String, Vec<(u64, Body)>>;
 type Log = Arc<dyn Fn(fmt::Arguments<'_>) + Send + Sync>;
 
 /// A client's request that the others pause their acquires.
@@ -81,6 +85,11 @@ pub(crate) struct Records {
     /// A process whose server has a slow clock, and by how many microseconds.
     slow: Arc<OnceLock<(usize, u64)>>,
     net: Net,
+    failovers: Option<Arc<Mutex<Failovers>>>,
+    /// The primary's records, if these are a former primary's.
+    successor: Option<Arc<Mutex<Contents>>>,
+    /// The first answer that the primary's records contradict.
+    pub(crate) broken: Arc<OnceLock<String>>,
     pub(crate) options: Options,
     pub(crate) defect: Option<StoreDefect>,
     /// Is told of each request when it arrives.
@@ -111,16 +120,51 @@ impl Records {
             clock,
             slow: Arc::default(),
             net,
+            failovers: None,
+            successor: None,
+            broken: Arc::default(),
             options,
             defect: None,
             log: None,
         }
     }
 
+    /// Adds unproven reads and failovers. With batch reads, a client has so few connections that its calls share requests.
+    pub(crate) fn replicate(&mut self, cluster: &mut Cluster) {
+        self.failovers = Some(Arc::new(Mutex::new(Failovers::new(&cluster.plan, cluster.rng.fork()))));
+        if self.options.keys_per_read > 1 {
+            (self.options.connections, self.options.calls_per_request) = (1, 8);
+        }
+    }
+
+    /// The former primary, if the request that arrives now goes there.
+    fn former(&self) -> Option<Records> {
+        let mut failovers = self.failovers.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
+        let contents = failovers.route(self.time.get(), &self.lock())?;
+        Some(Records { contents, successor: Some(Arc::clone(&self.contents)), ..self.clone() })
+    }
+
     pub(crate) fn backend(&self, process: usize, context: BackendContext) -> RecordBackend {
         let connection = Connection { records: Arc::new(self.clone()), process, context: context.clone() };
         let connect = move || std::future::ready(Ok(connection.clone()));
         RecordBackend::lazy(self.options.clone(), context, connect).expect("valid options")
+    }
+
+    /// As [`Records::backend`]. If the store is replicated, its answers are checked.
+    pub(crate) fn audited(&self, process: usize, context: BackendContext) -> Arc<dyn LeaseBackend> {
+        let backend = self.backend(process, context);
+        match self.failovers {
+            Some(_) => Arc::new(Audited::new(backend, self.clone())),
+            None => Arc::new(backend),
+        }
+    }
+
+    pub(crate) fn lease(&self, name: &LeaseName) -> Option<Body> {
+        Some(self.lock().get(&format!("lease/{}", name.as_str()))?.last()?.1.clone())
+    }
+
+    pub(crate) fn age_of(&self, stamp_us: u64) -> Duration {
+        Duration::from_micros(self.clock.unix_micros().saturating_sub(stamp_us))
     }
 
     /// Describes a record that has an unexpired grant or waiter.
@@ -190,6 +234,50 @@ impl Records {
         Reading::new(found, now_us - now_us % resolution)
     }
 
+    fn read_all(&self, process: usize, keys: &[String]) -> Vec<Reading> {
+        assert!(keys.len() <= self.options.keys_per_read, "too many keys in one read");
+        self.log(format_args!("p{process} read {keys:?}"));
+        keys.iter().map(|key| self.read(process, key)).collect()
+    }
+
+    fn read_unproven(&self, process: usize, keys: &[String]) -> Vec<Reading> {
+        let mut readings = self.read_all(process, keys);
+        for (key, reading) in keys.iter().zip(&mut readings) {
+            reading.is_unproven = !self.has(StoreDefect::UnmarkedReads);
+            let Some(primary) = &self.successor else { continue };
+            let primary = primary.lock().unwrap_or_else(PoisonError::into_inner);
+            let ids: Vec<&String> =
+                primary.get(key).into_iter().flatten().map(|(_, body)| &body.id).collect();
+            match reading.found.as_ref().map(|(id, _)| id) {
+                Some(id) if !ids.contains(&id) => Counts::add_for("unproven read", "rolled back"),
+                id if id != ids.last().copied() => Counts::add_for("unproven read", "outdated"),
+                _ => {}
+            }
+        }
+        readings
+    }
+
+    fn log(&self, request: fmt::Arguments<'_>) {
+        if let Some(log) = &self.log {
+            log(format_args!(
+                "{request}{}",
+                if self.successor.is_some() { " on a former primary" } else { "" }
+            ));
+        }
+    }
+
+    fn write(&self, process: usize, key: &str, expected: Option<&String>, body: &Body) -> Written {
+        let written = self.swap(key, expected, body);
+        if written != Written::Conflict && self.behind_us(process) > 0 {
+            Counts::add("write through a slow server");
+        }
+        if self.log.is_some() {
+            let verb = if written == Written::Conflict { "conflicts with" } else { "writes" };
+            self.log(format_args!("p{process} {verb} {}", String::from_utf8_lossy(&body.bytes)));
+        }
+        written
+    }
+
     fn swap(&self, key: &str, expected: Option<&String>, body: &Body) -> Written {
         let mut contents = self.lock();
         let writes = contents.entry(key.to_owned()).or_default();
@@ -238,16 +326,26 @@ struct Connection {
 }
 
 impl Connection {
+    /// A former primary applies the request too, but fails if its result `needs_majority`.
     async fn ask<T: Send + 'static>(
         &self,
         op: &'static str,
         apply: impl FnOnce(&Records) -> T + Send + 'static,
+        needs_majority: fn(&T) -> bool,
     ) -> Result<T, StoreError> {
         let (records, timeout) = (Arc::clone(&self.records), self.records.options.op_timeout);
-        let answer = self.records.net.ask(self.process, &self.context, timeout, op, move || apply(&records));
-        answer.await.map_err(|error| match error.effect() {
+        let arrive = move || match records.former() {
+            Some(former) => Some(apply(&former)).filter(|result| !needs_majority(result)),
+            None => Some(apply(&records)),
+        };
+        let answer = self.records.net.ask(self.process, &self.context, timeout, op, arrive).await;
+        let answer = answer.map_err(|error| match error.effect() {
             Effect::None => StoreError::refused(error.kind(), error.message()),
             Effect::Unknown => StoreError::unknown(error.kind(), error.message()),
+        })?;
+        answer.ok_or_else(|| {
+            Counts::add_for("former primary", "no majority");
+            StoreError::unknown(ErrorKind::Unavailable, "the server is no longer the primary")
         })
     }
 }
@@ -264,35 +362,57 @@ impl RecordStore for Connection {
     }
 
     async fn read_many(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
-        assert!(keys.len() <= self.records.options.keys_per_read, "too many keys in one read");
         if keys.len() > 1 {
             Counts::add("batch read");
         }
         let (process, keys) = (self.process, keys.to_vec());
-        let read = move |records: &Records| {
-            if let Some(log) = &records.log {
-                log(format_args!("p{process} read {keys:?}"));
-            }
-            keys.iter().map(|key| records.read(process, key)).collect::<Vec<_>>()
-        };
-        self.ask("read", read).await
+        self.ask("read", move |records| records.read_all(process, &keys), |_| true).await
+    }
+
+    async fn read_unproven(&mut self, keys: &[String]) -> Result<Vec<Reading>, StoreError> {
+        if self.records.failovers.is_none() {
+            return self.read_many(keys).await;
+        }
+        // No single call of these workloads reads the queues of two names without a proof.
+        if keys.iter().filter(|key| key.starts_with("queue/") && !key.starts_with(MAILBOX)).count() > 1 {
+            Counts::add("combined read");
+        }
+        let (process, keys) = (self.process, keys.to_vec());
+        self.ask("read", move |records| records.read_unproven(process, &keys), |_| false).await
     }
 
     async fn write(&mut self, key: &str, expected: Option<&str>, body: &Body) -> Result<Written, StoreError> {
         let (process, key, body) = (self.process, key.to_owned(), body.clone());
         let expected = expected.map(str::to_owned);
-        let swap = move |records: &Records| {
-            let written = records.swap(&key, expected.as_ref(), &body);
-            if written != Written::Conflict && records.behind_us(process) > 0 {
-                Counts::add("write through a slow server");
-            }
-            if let Some(log) = &records.log {
-                let verb = if written == Written::Conflict { "conflicts with" } else { "writes" };
-                log(format_args!("p{process} {verb} {}", String::from_utf8_lossy(&body.bytes)));
-            }
-            written
+        let swap = move |records: &Records| records.write(process, &key, expected.as_ref(), &body);
+        self.ask("swap", swap, |written| *written != Written::Conflict).await
+    }
+
+    async fn write_many(
+        &mut self,
+        swaps: &[Swap],
+        then: &[String],
+    ) -> Result<(Vec<Result<Written, StoreError>>, Vec<Reading>), StoreError> {
+        let keys: BTreeSet<&String> = swaps.iter().map(|swap| &swap.key).collect();
+        let is_of_one_kind = swaps.iter().all(|swap| swap.expected.is_some() == swaps[0].expected.is_some());
+        assert!(keys.len() == swaps.len() && is_of_one_kind, "writes that cannot be combined");
+        if fastrand::u32(..8) == 0 {
+            Counts::add("combined swap refused");
+            return Err(StoreError::throttled("a record is locked", None));
+        }
+        let (process, swaps, then) = (self.process, swaps.to_vec(), then.to_vec());
+        let apply = move |records: &Records| {
+            let swap = |it: &Swap| records.write(process, &it.key, it.expected.as_ref(), &it.body);
+            (swaps.iter().map(swap).collect::<Vec<_>>(), records.read_all(process, &then))
         };
-        self.ask("swap", swap).await
+        let is_any_done = |(all, _): &(Vec<Written>, _)| all.iter().any(|one| *one != Written::Conflict);
+        let (written, readings) = self.ask("swap", apply, is_any_done).await?;
+        Counts::add(if written.contains(&Written::Conflict) {
+            "combined swap with a conflict"
+        } else {
+            "combined swap"
+        });
+        Ok((written.into_iter().map(Ok).collect(), readings))
     }
 
     async fn list(&mut self, from: &str, limit: usize) -> Result<Vec<String>, StoreError> {
@@ -302,7 +422,7 @@ impl RecordStore for Connection {
             let present = contents.range(from..).filter(|(_, writes)| !writes.is_empty());
             present.map(|(key, _)| key.clone()).take(limit).collect::<Vec<_>>()
         };
-        self.ask("list", list).await
+        self.ask("list", list, |_| true).await
     }
 
     async fn delete(&mut self, key: &str, expected: &str) -> Result<bool, StoreError> {
@@ -317,11 +437,9 @@ impl RecordStore for Connection {
             if is_deleted && key.starts_with("values/") && key.contains("limit") {
                 Counts::add("limit removed");
             }
-            if let Some(log) = &records.log {
-                log(format_args!("p{process} deletes {key:?}: {is_deleted}"));
-            }
+            records.log(format_args!("p{process} deletes {key:?}: {is_deleted}"));
             is_deleted
         };
-        self.ask("delete", delete).await
+        self.ask("delete", delete, |is_deleted| *is_deleted).await
     }
 }

@@ -40,7 +40,7 @@ impl World {
             let way = (number, self.net.clone(), self.store.clone(), Arc::clone(&self.ears));
             let link = Link::new(self.kind, way, context, (self.ttl, self.timeout));
             match &self.records {
-                Some(records) => (Arc::new(records.backend(number, link.context.clone())) as _, link),
+                Some(records) => (records.audited(number, link.context.clone()), link),
                 None => (Arc::new(link.clone()) as _, link),
             }
         })
@@ -54,12 +54,15 @@ struct Run {
     record: Journal,
 }
 
-/// `store` replaces the kind of store that the seed draws.
-pub(crate) fn simulate(seed: u64, store: Option<Kind>) -> Outcome {
+/// `store` replaces the kind of store that the seed draws. Only a record store `is_replicated`.
+pub(crate) fn simulate(seed: u64, store: Option<Kind>, is_replicated: bool) -> Outcome {
     // The product's own jitter draws from the thread's generator.
     fastrand::seed(seed);
     drop(Counts::take());
     let mut run = Run::new(seed, store);
+    if let Some(records) = run.world.records.as_mut().filter(|_| is_replicated) {
+        records.replicate(&mut run.cluster);
+    }
     let violation = run.go().err();
     let history = run.record.recorder.history().expect("what was recorded is a history");
     let history = history.expect("a run is shorter than a recording may be");
@@ -138,6 +141,7 @@ impl Run {
             return Err(format!("somebody is still at it after the calm\n{:?}", self.plan));
         }
         let broken = self.record.broken.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let broken = broken.or_else(|| self.world.records.as_ref()?.broken.get().cloned());
         match broken.or_else(|| self.world.store.lock().broken.take()) {
             Some(broken) => Err(format!("{broken}\n{:?}", self.plan)),
             None => Ok(()),

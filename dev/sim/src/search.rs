@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::counts::Counts;
 use crate::plan::Kind;
-use crate::{crowd, judge, records, recovery, run, standby, waiting};
+use crate::{crowd, judge, records, recovery, replicas, run, standby, waiting};
 
 /// What the simulated processes do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,6 +18,10 @@ pub enum Scenario {
     Records,
     /// As `Waiting`, on the store of `Records`.
     WaitingRecords,
+    /// As `Records`, with unproven reads, failovers, and calls that share a request.
+    Replicated,
+    /// As `Waiting`, on the store of `Replicated`.
+    WaitingReplicated,
     /// Standbys wait on the store of `Records`, which misdates or loses their leader's record.
     Standby,
     /// A periodic job ends during an outage, with default timeouts, while others wait for it.
@@ -30,11 +34,13 @@ pub enum Scenario {
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Scenario; 8] = [
+    pub const ALL: [Scenario; 10] = [
         Scenario::Leases,
         Scenario::Waiting,
         Scenario::Records,
         Scenario::WaitingRecords,
+        Scenario::Replicated,
+        Scenario::WaitingReplicated,
         Scenario::Standby,
         Scenario::Failover,
         Scenario::Crowd,
@@ -48,6 +54,8 @@ impl Scenario {
             Scenario::Waiting => "waiting",
             Scenario::Records => "records",
             Scenario::WaitingRecords => "waiting-records",
+            Scenario::Replicated => "replicated",
+            Scenario::WaitingReplicated => "waiting-replicated",
             Scenario::Standby => "standby",
             Scenario::Failover => "failover",
             Scenario::Crowd => "crowd",
@@ -61,10 +69,12 @@ impl Scenario {
     /// When a task panics, or the simulation itself is at fault.
     pub fn simulate(self, seed: u64) -> Outcome {
         match self {
-            Scenario::Leases => run::simulate(seed, None),
-            Scenario::Records => run::simulate(seed, Some(Kind::Records)),
+            Scenario::Leases => run::simulate(seed, None, false),
+            Scenario::Records => run::simulate(seed, Some(Kind::Records), false),
+            Scenario::Replicated => run::simulate(seed, Some(Kind::Records), true),
             Scenario::Waiting => waiting::simulate_behind(seed, None, |backend| backend),
             Scenario::WaitingRecords => waiting::simulate_on_records(seed, None),
+            Scenario::WaitingReplicated => waiting::simulate_on_replicas(seed, None),
             Scenario::Standby => standby::simulate(seed),
             Scenario::Failover => waiting::failover::simulate(seed),
             Scenario::Crowd => crowd::simulate(seed),
@@ -79,6 +89,8 @@ impl Scenario {
             Scenario::Waiting => &[waiting::REQUIRED, waiting::REQUIRED_OF_MEMORY],
             Scenario::Records => &[records::REQUIRED],
             Scenario::WaitingRecords => &[waiting::REQUIRED, waiting::REQUIRED_OF_RECORDS],
+            Scenario::Replicated => &[records::REQUIRED, replicas::REQUIRED],
+            Scenario::WaitingReplicated => &[waiting::REQUIRED_OF_RECORDS, replicas::REQUIRED],
             Scenario::Standby => &[standby::REQUIRED],
             Scenario::Failover => &[waiting::failover::REQUIRED],
             Scenario::Crowd => &[crowd::REQUIRED],

@@ -1,6 +1,6 @@
 //! The search finds a store that breaks the contract of `RecordStore`.
 
-use leasehold_sim::{StoreDefect, simulate_on_records};
+use leasehold_sim::{StoreDefect, simulate_on_records, simulate_on_replicas};
 
 /// The default search has as many.
 const SEEDS_MAX: u64 = 200;
@@ -34,4 +34,15 @@ fn a_stale_read_stalls_a_waiter() {
 #[test]
 fn undeclared_skew_gives_two_holders() {
     is_found(StoreDefect::UndeclaredSkew, "exclusion");
+}
+
+#[test]
+fn a_former_primarys_read_that_passes_for_proven_is_found() {
+    let is_broken = |seed: &u64| {
+        let violation = simulate_on_replicas(*seed, Some(StoreDefect::UnmarkedReads)).violation;
+        violation.is_some_and(|violation| violation.starts_with("proof"))
+    };
+    let seed = (0..SEEDS_MAX).find(is_broken).expect("some seed finds the defect");
+    println!("it is found by seed {seed}");
+    assert_eq!(simulate_on_replicas(seed, None).violation, None, "seed {seed} on a sound store");
 }

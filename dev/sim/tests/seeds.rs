@@ -83,6 +83,19 @@ fn a_short_search_serves_waiters_through_the_record_layer() {
 }
 
 #[test]
+fn unproven_reads_and_shared_requests_break_nothing_through_failovers() {
+    repeats(Scenario::WaitingReplicated, 0..2);
+    let mut counts = Counts::default();
+    for (scenario, seeds) in [(Scenario::Replicated, 0..3), (Scenario::WaitingReplicated, 0..17)] {
+        counts.join(&passes(scenario, seeds));
+    }
+    for danger in ["unproven read: outdated", "unproven read: rolled back", "combined read", "combined swap"]
+    {
+        assert!(counts.of(danger) > 0, "no {danger}");
+    }
+}
+
+#[test]
 fn a_collector_removes_a_limit() {
     for scenario in [Scenario::Waiting, Scenario::WaitingRecords] {
         // Only these seeds can have a collector.

@@ -43,6 +43,7 @@ pub mod mongodb;
 pub mod mysql;
 pub mod network;
 mod nobody;
+mod password_file;
 mod poll;
 mod port;
 pub mod postgres;
@@ -66,6 +67,7 @@ pub use hog::CpuHog;
 #[cfg(feature = "proxy")]
 pub use leasehold_fault_proxy as proxy;
 pub use nobody::{NOBODY, Unprivileged};
+pub use password_file::PasswordFile;
 pub use poll::eventually;
 pub use port::{Port, listeners, listens};
 pub use proc::Proc;

@@ -4,7 +4,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::MutexGuard;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use crate::launch::{Restartable, check_port, poll_ready, spawn_logged};
@@ -33,6 +33,7 @@ pub struct MinioServer {
     dir: Scratch,
     port: Port,
     ca: Option<PathBuf>,
+    secret: Mutex<String>,
 }
 
 impl MinioServer {
@@ -41,7 +42,15 @@ impl MinioServer {
     /// # Errors
     /// [`StartError`].
     pub fn start() -> Result<Self, StartError> {
-        Self::launch(None)
+        Self::start_with_secret(SECRET)
+    }
+
+    /// As [`Self::start`], with another secret key than [`SECRET`].
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_with_secret(secret: &str) -> Result<Self, StartError> {
+        Self::launch(None, secret)
     }
 
     /// Starts a server with TLS. `ca` has signed `cert`.
@@ -49,10 +58,10 @@ impl MinioServer {
     /// # Errors
     /// [`StartError`].
     pub fn start_tls(ca: &Path, cert: &Path, key: &Path) -> Result<Self, StartError> {
-        Self::launch(Some([ca, cert, key]))
+        Self::launch(Some([ca, cert, key]), SECRET)
     }
 
-    fn launch(tls: Option<[&Path; 3]>) -> Result<Self, StartError> {
+    fn launch(tls: Option<[&Path; 3]>, secret: &str) -> Result<Self, StartError> {
         let program = crate::installed::path_of(MINIO, "minio", VERSION).map_err(failed)?;
         let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
         if let Some([_, cert, key]) = tls {
@@ -60,8 +69,15 @@ impl MinioServer {
             std::fs::copy(key, dir.join("private.key")).map_err(failed)?;
         }
         let ca = tls.map(|[ca, ..]| ca.to_owned());
-        let proc = serve(&program, &dir, &port, ca.as_deref(), &["-X", "PUT", "-H", UNSIGNED])?;
-        Ok(MinioServer { proc: Restartable::new(proc), program, dir, port, ca })
+        let proc = serve(&program, &dir, &port, ca.as_deref(), secret, &["-X", "PUT", "-H", UNSIGNED])?;
+        Ok(MinioServer {
+            proc: Restartable::new(proc),
+            program,
+            dir,
+            port,
+            ca,
+            secret: Mutex::new(secret.to_owned()),
+        })
     }
 
     /// Its address.
@@ -89,10 +105,30 @@ impl MinioServer {
     /// # Errors
     /// [`StartError`].
     pub fn restart(&self) -> Result<(), StartError> {
-        let proc =
-            serve(&self.program, &self.dir, &self.port, self.ca.as_deref(), &["--head", "-H", UNSIGNED])?;
+        let proc = serve(
+            &self.program,
+            &self.dir,
+            &self.port,
+            self.ca.as_deref(),
+            &self.secret(),
+            &["--head", "-H", UNSIGNED],
+        )?;
         *self.proc.get() = proc;
         Ok(())
+    }
+
+    /// Restarts the server with another secret key for the root user.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn change_secret(&self, secret: &str) -> Result<(), StartError> {
+        self.stop();
+        secret.clone_into(&mut self.secret.lock().unwrap_or_else(PoisonError::into_inner));
+        self.restart()
+    }
+
+    fn secret(&self) -> String {
+        self.secret.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Sends a request as the root user, and returns the response's body. A query parameter needs its `=`.
@@ -105,7 +141,7 @@ impl MinioServer {
         if !body.is_empty() {
             args.extend(["-H", "Content-Type: application/octet-stream", "--data-raw", body]);
         }
-        curl(self.addr(), self.ca.as_deref(), "s3", path, &args)
+        curl(self.addr(), self.ca.as_deref(), &self.secret(), "s3", path, &args)
             .unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 
@@ -116,7 +152,8 @@ impl MinioServer {
     pub fn keys_with(&self, policy: &str) -> [String; 3] {
         let policy = format!("Policy={policy}");
         let args = ["-d", "Action=AssumeRole&Version=2011-06-15", "--data-urlencode", &policy];
-        let xml = curl(self.addr(), self.ca.as_deref(), "sts", "/", &args).expect("temporary keys");
+        let xml =
+            curl(self.addr(), self.ca.as_deref(), &self.secret(), "sts", "/", &args).expect("temporary keys");
         ["<AccessKeyId>", "<SecretAccessKey>", "<SessionToken>"].map(|tag| {
             let (_, rest) = xml.split_once(tag).expect(tag);
             rest[..rest.find('<').expect("an end tag")].to_owned()
@@ -136,10 +173,11 @@ fn serve(
     dir: &Scratch,
     port: &Port,
     ca: Option<&Path>,
+    secret: &str,
     request: &[&str],
 ) -> Result<Proc, StartError> {
     let mut proc = spawn_logged(program, &dir.join("log"), |command| {
-        command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", SECRET)]);
+        command.envs([("MINIO_ROOT_USER", KEY_ID), ("MINIO_ROOT_PASSWORD", secret)]);
         command.envs(["MINIO_UPDATE", "MINIO_BROWSER", "MINIO_CALLHOME_ENABLE"].map(|name| (name, "off")));
         command.env("HOME", dir.path()).arg("server").arg(dir.join("data"));
         command.args(["--address", &port.addr().to_string(), "--certs-dir"]).arg(dir.path());
@@ -148,7 +186,7 @@ fn serve(
     let pid = proc.pid();
     let ready = || {
         check_port(pid, port.number()).map_err(|error| io::Error::other(error.to_string()))?;
-        curl(port.addr(), ca, "s3", &format!("/{BUCKET}"), request)
+        curl(port.addr(), ca, secret, "s3", &format!("/{BUCKET}"), request)
     };
     poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
     Ok(proc)
@@ -158,10 +196,17 @@ fn endpoint(addr: SocketAddr, ca: Option<&Path>) -> String {
     format!("{}://{addr}", if ca.is_some() { "https" } else { "http" })
 }
 
-fn curl(addr: SocketAddr, ca: Option<&Path>, service: &str, path: &str, args: &[&str]) -> io::Result<String> {
+fn curl(
+    addr: SocketAddr,
+    ca: Option<&Path>,
+    secret: &str,
+    service: &str,
+    path: &str,
+    args: &[&str],
+) -> io::Result<String> {
     let mut curl = Command::new("curl");
     curl.args(["-q", "-sS", "--fail-with-body", "--noproxy", "*", "--max-time", "60"]);
-    curl.args(["--aws-sigv4", &format!("aws:amz:us-east-1:{service}"), "-u", &format!("{KEY_ID}:{SECRET}")]);
+    curl.args(["--aws-sigv4", &format!("aws:amz:us-east-1:{service}"), "-u", &format!("{KEY_ID}:{secret}")]);
     if let Some(ca) = ca {
         curl.arg("--cacert").arg(ca);
     }

@@ -12,7 +12,7 @@ use crate::stores::{self, Store};
 const PACKAGES: &[(&str, &str)] =
     &[("leasehold-backend-common", "backend-common"), ("leasehold", "leasehold"), ("leasehold-cli", "cli")];
 /// Crates that must be in no build: TLS is rustls.
-const BANNED: &[&str] = &["openssl", "openssl-sys", "native-tls", "aws-lc-rs", "aws-lc-sys"];
+const BANNED: &[&str] = &["openssl", "openssl-sys", "native-tls"];
 
 /// Checks the bare package and each of its features alone.
 ///
@@ -118,6 +118,10 @@ fn refuse_banned(tree: &str, feature: &str, stores: &[Store]) -> Result<(), Stri
         users().next().is_some() && users().all(|it| it.feature != store)
     };
     let mut names = tree.lines().filter_map(|line| line.split_whitespace().next());
+    // MongoDB's driver offers no other provider.
+    if store != "mongodb" && names.clone().any(|name| name == "aws-lc-sys") {
+        return Err(format!("feature {feature:?} brings aws-lc, a second crypto provider"));
+    }
     match names.find(|name| BANNED.contains(name) || is_foreign(name)) {
         Some(name) if BANNED.contains(&name) => {
             Err(format!("feature {feature:?} brings {name}: {BANNED:?} are refused"))

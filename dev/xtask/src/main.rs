@@ -66,7 +66,7 @@ Usage: cargo xtask COMMAND
   campaigns [--rounds N] [--times K] [--at-once J] [--seed S] [STORE...]
                       on every store, or those named, K campaigns of N grants (1 of 500), J at a time (3):
                       the program is killed and frozen while it contends; each run has another seed
-  sim [--scenario leases|waiting|records|waiting-records|standby|failover|crowd|recovery] [--seeds N] [--from SEED] [--jobs N] [--keep-going] | [--seed SEED]
+  sim [--scenario leases|waiting|records|waiting-records|standby|failover|crowd|recovery|replicated|waiting-replicated] [--seeds N] [--from SEED] [--jobs N] [--keep-going] | [--seed SEED]
                       simulated runs of client, watchdog and locks: a search (2000 seeds), or one run
   docs [--check]      write the generated parts of the pages anew, or compare them
   dist                build the static release archive and the Python packages in target/dist; `test dist` also tests them

@@ -92,8 +92,11 @@ pub(crate) fn to_url(text: &str) -> Result<String, UrlError> {
 }
 
 /// What to write instead of a scheme that is common but does not identify a store.
-pub(crate) fn advice(scheme: &str) -> Option<&'static str> {
+pub(crate) fn advice(scheme: &str, params: &[(String, String)]) -> Option<&'static str> {
     Some(match scheme {
+        "http" | "https" if params.iter().any(|(name, _)| name == "sig") => {
+            "an HTTP URL does not identify a store: for an Azure container write az://CONTAINER?account=ACCOUNT&credentials=sas, and put the signature, which is all that follows the '?', into AZURE_STORAGE_SAS_TOKEN"
+        }
         "http" | "https" => {
             "an HTTP URL does not identify a store: for etcd write etcd://host:port/prefix, or etcds:// for TLS"
         }

@@ -129,6 +129,17 @@ async fn what_cannot_be_converted_shows_what_to_write() {
 }
 
 #[tokio::test]
+async fn a_containers_url_gets_advice_for_azure_without_its_signature() {
+    let pasted = "https://shop.blob.core.invalid/jobs?sp=rwdl&se=2030-01-01T00:00:00Z&spr=https&sv=2024-11-04&sr=c&sig=canary%2B%3D";
+    let error = leasehold::connect(pasted, &Watchdog::start().expect("threads")).await.expect_err("no store");
+    let shown = format!("{}: {error}", pasted.parse::<StoreUrl>().expect("a URL"));
+    assert!(
+        shown.contains("az://CONTAINER?account=ACCOUNT&credentials=sas") && !shown.contains("canary"),
+        "{shown}"
+    );
+}
+
+#[tokio::test]
 async fn a_registered_scheme_is_not_converted() {
     let factory = |_, context| async move { Ok(Arc::new(MemoryBackend::new(context)) as _) };
     let registry = Registry::builder().register("redis-cluster", factory).build().expect("legal");

@@ -227,7 +227,7 @@ impl Findings<'_> {
         Some(Cause(cause, Vec::new()))
     }
 
-    /// The job may use another store, or another name.
+    /// The job may use another store, or another name. Or it cannot write, which no read shows.
     fn nothing(&self, suggest: &Suggest) -> Cause {
         let surroundings = Surroundings::of_process();
         let is_other =
@@ -247,8 +247,12 @@ impl Findings<'_> {
             ));
         }
         steps.push(Next::new("To see the names that are held here", suggest.command("list", "", "")));
+        steps.push(Next::new(
+            "To test whether this login can take a lease here",
+            suggest.command("doctor", "", ""),
+        ));
         let cause = format!(
-            "Nothing in this store stops a job. If one is refused, or runs without showing here, it uses another name or store: compare the store above with the job's --store, {STORE_VAR} and configuration. Jobs in different stores do not exclude each other, so let a running job finish, and then give all of them the same --store"
+            "None was found, but `inspect` only reads. If a job fails with an error, it may be unable to write to this store or to create it. If a job is refused, or runs without showing here, it uses another name or store: compare the store above with the job's --store, {STORE_VAR} and configuration. Jobs in different stores do not exclude each other, so let a running job finish, and then give all of them the same --store"
         );
         Cause(cause, steps)
     }

@@ -158,10 +158,19 @@ pub fn simulate_on_records(seed: u64, defect: Option<StoreDefect>) -> Outcome {
     simulate(seed, Setup::Records(defect))
 }
 
+/// As [`simulate_on_records`], for the scenario `waiting-replicated`.
+///
+/// # Panics
+/// When a task panics, or the simulation itself is at fault.
+pub fn simulate_on_replicas(seed: u64, defect: Option<StoreDefect>) -> Outcome {
+    simulate(seed, Setup::Replicas(defect))
+}
+
 #[derive(Clone, Copy)]
 enum Setup {
     Memory(Option<Modes>, Wrap),
     Records(Option<StoreDefect>),
+    Replicas(Option<StoreDefect>),
 }
 
 fn simulate(seed: u64, setup: Setup) -> Outcome {
@@ -184,11 +193,14 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
         (Store::new(&cluster, Queues::of(seed), logs_calls), Recorder::new(&cluster.time));
     let (wrap, records): (Wrap, _) = match setup {
         Setup::Memory(_, wrap) => (wrap, None),
-        Setup::Records(defect) => {
+        Setup::Records(defect) | Setup::Replicas(defect) => {
             // The record layer assumes that the store's clock does not step, and periodic jobs that the clients' do not.
             (cluster.plan.store, cluster.plan.wall_steps) = (Kind::Records, None);
             let (mut records, store) = (Records::draw(&mut cluster, workload.timeout), store.clone());
             records.defect = defect;
+            if matches!(setup, Setup::Replicas(_)) {
+                records.replicate(&mut cluster);
+            }
             if workload.collector.is_some() {
                 (records.options.can_list, records.options.collects_in_background) = (true, false);
             }
@@ -209,7 +221,9 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let mut history = run.recorder.lock().clone();
     history.pauses = run.records.iter().flat_map(Records::pauses).collect();
     let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
-    let mut checked = check::safety(&history, run.workload.modes).and(live);
+    let contradicted = run.records.as_ref().and_then(|records| records.broken.get().cloned());
+    let audited = contradicted.map_or(Ok(()), |what| Err(Violation { at: run.cluster.time.get(), what }));
+    let mut checked = check::safety(&history, run.workload.modes).and(audited).and(live);
     let mut hasher = DefaultHasher::new();
     history.hash(&mut hasher);
     if let Some(load) = Load::of(seed).filter(|_| checked.is_ok()) {
@@ -249,7 +263,7 @@ impl Run {
             }
             let (mut process, ()) = Process::start(clock, workload.timeout, |context| {
                 let backend: Arc<dyn LeaseBackend> = match &records {
-                    Some(records) => Arc::new(records.backend(number, context)),
+                    Some(records) => records.audited(number, context),
                     None => Arc::new(Link::new(number, &net, &store, context, &workload)),
                 };
                 (wrap(if host.is_native { backend } else { Arc::new(OnlyExclusive::new(backend)) }), ())

@@ -236,6 +236,14 @@ impl EtcdServer {
     /// # Errors
     /// What it says when it fails, and that it is not installed.
     pub fn ctl<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> io::Result<String> {
+        self.ctl_reading(Stdio::null(), args)
+    }
+
+    fn ctl_reading<S: AsRef<OsStr>>(
+        &self,
+        input: Stdio,
+        args: impl IntoIterator<Item = S>,
+    ) -> io::Result<String> {
         let mut command = Command::new("etcdctl");
         command.env("ETCDCTL_API", "3").arg("--command-timeout=5s").arg(format!(
             "--endpoints={}://{}",
@@ -251,7 +259,7 @@ impl EtcdServer {
         if let Some(login) = &*self.login.lock().unwrap_or_else(PoisonError::into_inner) {
             command.arg("--user").arg(login);
         }
-        let output = command.args(args).stdin(Stdio::null()).output()?;
+        let output = command.args(args).stdin(input).output()?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
@@ -280,6 +288,16 @@ impl EtcdServer {
         self.must(["role", "add", user]);
         self.must(["role", "grant-permission", user, "--prefix=true", "readwrite", prefix]);
         self.must(["user", "grant-role", user, user]);
+    }
+
+    /// Changes a user's password, which also ends that user's auth tokens.
+    ///
+    /// # Errors
+    /// As [`EtcdServer::ctl`].
+    pub fn set_password(&self, user: &str, password: &str) -> io::Result<()> {
+        let (input, mut typed) = io::pipe()?;
+        io::Write::write_all(&mut typed, format!("{password}\n").as_bytes())?;
+        self.ctl_reading(input.into(), ["user", "passwd", user, "--interactive=false"]).map(drop)
     }
 
     /// Enables authentication: whoever comes needs a login then. The harness's own is another.

@@ -4,7 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use mongodb::Client;
-use mongodb::bson::{Document, doc};
+use mongodb::bson::{Bson, Document, doc};
 use mongodb::options::{ClientOptions, Credential, ServerAddress, ServerMonitoringMode};
 
 use super::{MongoServer, START_WITHIN, failed};
@@ -14,6 +14,17 @@ use crate::{Scratch, eventually};
 /// The name and the password of the administrator of [`MongoServer::secured`].
 pub const ROOT: &str = "root";
 
+/// The option that enables fail points.
+pub const TEST_COMMANDS: &str = "--setParameter=enableTestCommands=1";
+
+/// Writes the key by which servers know each other into `dir`. The option that names it also makes them require logins.
+pub(super) fn key_option(dir: &Scratch) -> Result<String, StartError> {
+    let key = dir.join("key");
+    std::fs::write(&key, "dummydummy").map_err(failed)?;
+    std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).map_err(failed)?;
+    Ok(format!("--keyFile={}", key.display()))
+}
+
 impl MongoServer {
     /// Starts a replica set of one member that requires logins, with these additional options. Its only user is [`ROOT`].
     ///
@@ -21,19 +32,36 @@ impl MongoServer {
     /// [`StartError`].
     pub fn secured(options: &[&str]) -> Result<Self, StartError> {
         let dir = Scratch::in_memory();
-        let key = dir.join("key");
-        std::fs::write(&key, "dummydummy").map_err(failed)?;
-        std::fs::set_permissions(&key, PermissionsExt::from_mode(0o600)).map_err(failed)?;
-        let key = format!("--keyFile={}", key.display());
-        let server = Self::start_in(dir, &[&["--replSet=rs", "--oplogSize=64", &key], options].concat())?;
-        // Until it has a user, a server accepts these from its own machine.
-        let anonymously = |command| server.send(false, "admin", command).expect("it has no user yet");
-        anonymously(
-            doc! { "replSetInitiate": { "_id": "rs", "members": [{ "_id": 0, "host": server.addr().to_string() }] } },
-        );
-        eventually(START_WITHIN, "the only member is elected", || server.is_primary().then_some(()));
-        anonymously(doc! { "createUser": ROOT, "pwd": ROOT, "roles": ["root"] });
+        let key = key_option(&dir)?;
+        let server = Self::only_member(dir, "rs", &[&[key.as_str()], options].concat())?;
+        server.create_root();
         Ok(server)
+    }
+
+    /// Starts the replica set `name` with one member, and waits until that is its primary.
+    pub(super) fn only_member(dir: Scratch, name: &str, options: &[&str]) -> Result<Self, StartError> {
+        let set = format!("--replSet={name}");
+        let server = Self::start_in(dir, &[&[&set, "--oplogSize=64"], options].concat())?;
+        let members = [doc! { "_id": 0, "host": server.addr().to_string() }];
+        server.run_anonymously(doc! { "replSetInitiate": { "_id": name, "members": members.as_slice() } });
+        eventually(START_WITHIN, "the only member is elected", || server.is_primary().then_some(()));
+        Ok(server)
+    }
+
+    pub(super) fn create_root(&self) {
+        self.run_anonymously(doc! { "createUser": ROOT, "pwd": ROOT, "roles": ["root"] });
+    }
+
+    /// Until it has a user, a server accepts a few commands from its own machine.
+    fn run_anonymously(&self, command: Document) {
+        self.send(false, "admin", command).expect("it has no user yet");
+    }
+
+    /// Makes the server answer these `commands` with an error instead of running them. It needs [`TEST_COMMANDS`]. `mode` is
+    /// `"alwaysOn"`, `"off"` or `{times: N}`.
+    pub fn fail(&self, commands: &[&str], mode: impl Into<Bson>, code: i32, labels: &[&str]) {
+        let data = doc! { "failCommands": commands, "errorCode": code, "errorLabels": labels };
+        self.run("admin", doc! { "configureFailPoint": "failCommand", "mode": mode.into(), "data": data });
     }
 
     /// Runs a command in `database`, as an administrator.
@@ -56,7 +84,7 @@ impl MongoServer {
     /// # Errors
     /// What the driver says.
     pub fn try_run(&self, database: &str, command: Document) -> Result<Document, String> {
-        self.send(self.options.iter().any(|option| option.starts_with("--keyFile")), database, command)
+        self.send(self.launch.options.iter().any(|option| option.starts_with("--keyFile")), database, command)
     }
 
     /// Whether it is up and accepts writes.
@@ -74,7 +102,7 @@ impl MongoServer {
     fn send(&self, logs_in: bool, database: &str, command: Document) -> Result<Document, String> {
         let mut options = ClientOptions::default();
         options.hosts =
-            vec![ServerAddress::Tcp { host: "127.0.0.1".to_owned(), port: Some(self.port.number()) }];
+            vec![ServerAddress::Tcp { host: "127.0.0.1".to_owned(), port: Some(self.addr().port()) }];
         (options.direct_connection, options.server_selection_timeout) =
             (Some(true), Some(Duration::from_secs(20)));
         options.server_monitoring_mode = Some(ServerMonitoringMode::Poll);

@@ -1,25 +1,26 @@
-//! A replica set of three.
+//! A replica set.
 
 use mongodb::bson::{Document, doc};
 
-use super::{MongoServer, START_WITHIN};
+use super::{MongoServer, START_WITHIN, TEST_COMMANDS};
 use crate::redis::StartError;
 use crate::{Scratch, eventually};
 
-/// Fail points need the test commands.
-const OPTIONS: [&str; 3] = ["--replSet=rs", "--oplogSize=64", "--setParameter=enableTestCommands=1"];
+const OPTIONS: [&str; 3] = ["--replSet=rs", "--oplogSize=64", TEST_COMMANDS];
 
 /// It stops a secondary from fetching the oplog.
 const FAIL_POINT: &str = "stopReplProducer";
 
-/// Three members without logins. They end on drop.
+/// Members without logins. They end on drop.
 #[derive(Debug)]
 pub struct MongoSet {
     members: Vec<MongoServer>,
+    /// How many of them hold data. The others are arbiters.
+    with_data: usize,
 }
 
 impl MongoSet {
-    /// Starts the members, and waits until each is the primary or a secondary.
+    /// Starts three members, and waits until each is the primary or a secondary.
     ///
     /// # Errors
     /// [`StartError`].
@@ -32,13 +33,26 @@ impl MongoSet {
     /// # Errors
     /// [`StartError`].
     pub fn start_in(dir: fn() -> Scratch) -> Result<Self, StartError> {
-        let members =
-            (0..3).map(|_| MongoServer::start_in(dir(), &OPTIONS)).collect::<Result<Vec<_>, _>>()?;
-        let listed =
-            members.iter().zip(0..).map(|(member, id)| doc! { "_id": id, "host": member.addr().to_string() });
+        Self::launch(dir, 3, 0)
+    }
+
+    /// Starts so many members with data, and so many arbiters.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn of(with_data: usize, arbiters: usize) -> Result<Self, StartError> {
+        Self::launch(Scratch::in_memory, with_data, arbiters)
+    }
+
+    fn launch(dir: fn() -> Scratch, with_data: usize, arbiters: usize) -> Result<Self, StartError> {
+        let members = (0..with_data + arbiters).map(|_| MongoServer::start_in(dir(), &OPTIONS));
+        let members = members.collect::<Result<Vec<_>, _>>()?;
+        let listed = members.iter().enumerate().map(|(id, member)| {
+            doc! { "_id": id as i32, "host": member.addr().to_string(), "arbiterOnly": id >= with_data }
+        });
         let config = doc! { "_id": "rs", "members": listed.collect::<Vec<_>>() };
         members[0].run("admin", doc! { "replSetInitiate": config });
-        let set = MongoSet { members };
+        let set = MongoSet { members, with_data };
         set.until_whole();
         Ok(set)
     }
@@ -69,12 +83,13 @@ impl MongoSet {
 
     /// Waits until one member is the primary and the others have its writes.
     pub fn until_whole(&self) {
-        let is_secondary = |hello: Document| hello.get_bool("secondary").unwrap_or(false);
+        let is_ready = |hello: Document| {
+            ["secondary", "arbiterOnly"].iter().any(|role| hello.get_bool(role).unwrap_or(false))
+        };
         eventually(START_WITHIN, "all members replicate", || {
             let primary = self.members.iter().find(|member| member.is_primary())?;
-            self.others(primary).all(|other| other.hello().is_some_and(is_secondary)).then_some(())?;
-            let note =
-                doc! { "appendOplogNote": 1, "data": {}, "writeConcern": { "w": 3, "wtimeout": 5000 } };
+            self.others(primary).all(|other| other.hello().is_some_and(is_ready)).then_some(())?;
+            let note = doc! { "appendOplogNote": 1, "data": {}, "writeConcern": { "w": self.with_data as i32, "wtimeout": 5000 } };
             primary
                 .try_run("admin", note)
                 .ok()

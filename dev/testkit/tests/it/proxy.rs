@@ -637,3 +637,13 @@ fn a_drop_ends_every_connection_and_frees_the_port() {
     assert!(!server.has("held"));
     TcpListener::bind(addr).expect("nobody listens there");
 }
+
+#[test]
+fn a_rewrite_changes_only_its_messages_until_the_link_is_healed() {
+    let (_server, proxy) = pair();
+    let mut client = Client::connect(&proxy);
+    let rule = proxy.rewrite(When::request().containing("a"), |request| request.insert(0, b'!'));
+    assert_eq!([client.ask("a"), client.ask("b")], ["re:!a", "re:b"]);
+    proxy.heal();
+    assert_eq!((client.ask("a").as_str(), rule.hits()), ("re:a", 1));
+}

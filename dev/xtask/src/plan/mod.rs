@@ -51,6 +51,7 @@ pub(crate) const PLAN: &[Part] = &[
         // A Kubernetes API server or MinIO would starve the tests beside it, and so would hundreds of waiters.
         tests(&[HEAVY_SUITES, "backend-kubernetes/conformance backend-kubernetes/long backend-s3/conformance"], Alone),
         // So would a replica set.
+        Row { cases: Areas(MAJORITY_AREAS), ..tests(&["backend-mongodb/conformance/mongodb-set-*"], Alone) },
         tests(&["backend-mongodb/conformance backend-mongodb/long"], Alone),
         tests(&["*/long/crowd cli/long/detached cli/long/dist cli/long/record_stores cli/long/stock_servers"], Alone),
         // Each starts one of those servers.
@@ -162,6 +163,8 @@ const NETWORK_STORES: &str = "backend-kubernetes/conformance/k8s-queue backend-k
     backend-mongodb/conformance/mongodb backend-redis/conformance/redis";
 /// TLS changes only how a client connects and listens.
 const TLS_AREAS: Words = &["config link wait"];
+/// A set's members change only how long a request waits for its majority.
+const MAJORITY_AREAS: Words = &["config examine expiry fence mutex order release renew wait"];
 /// These tests, like the modules that their row leaves out, need `LD_PRELOAD`, which a static program ignores.
 const PRELOADING: &str = "--skip gc::gc_keeps_expired_keys_until_an_earlier_run_confirms_its_clock \
     --skip periods::a_calendar_job_runs_on_each_local_day_and_is_told_which \

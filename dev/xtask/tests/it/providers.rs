@@ -42,12 +42,14 @@ fn the_no_provider_features_bring_none() {
 }
 
 #[test]
-fn backends_bring_ring_even_without_default_features() {
+fn backends_bring_one_provider_even_without_default_features() {
     // The other crates are shared by stores, and leave the provider to them.
     let is_store = |name: &String| root().join(format!("backend-{name}/src/descriptor.rs")).exists();
     for store in packages_in("", "backend-").into_iter().filter(|name| is_store(name) && name != "sqlite") {
-        assert_eq!(providers(&format!("leasehold-{store}"), ""), ["ring"], "{store}");
+        let provider = if store == "mongodb" { "aws_lc_rs" } else { "ring" };
+        assert_eq!(providers(&format!("leasehold-{store}"), ""), [provider], "{store}");
     }
+    assert_eq!(providers("leasehold", "mongodb"), ["aws_lc_rs"]);
     assert_eq!(providers("leasehold-backend-common", "net"), ["ring"]);
     assert_eq!(providers("leasehold-cli", "otel"), ["ring"]);
 }

@@ -1,37 +1,57 @@
-//! The conformance suite on a standalone server, and on a replica set of three.
+//! The conformance suite on each kind of deployment.
+
+mod trouble;
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::sync::{Arc, LazyLock, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use leasehold_conformance::endurance::{Condition, Misconduct, ServerControl};
 use leasehold_conformance::{
-    Fault, FaultInjector, Harness, OverTcp, ReplicaSet, StartReplicaSet, main as suite,
+    Fault, FaultInjector, Harness, OverTcp, ReplicaSet, StartReplicaSet, StartTroubledServer, Trouble,
+    TroubledServer, main as suite,
 };
 use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, async_trait};
 use leasehold_mongodb::MongodbConfig;
 use leasehold_testkit::mongodb::bson::{Document, doc};
-use leasehold_testkit::mongodb::{MongoServer, MongoSet};
+use leasehold_testkit::mongodb::{MongoCluster, MongoServer, MongoSet};
 use leasehold_testkit::{Deployments, Tier};
 
-static SERVER: LazyLock<MongoServer> = LazyLock::new(|| MongoServer::start(&[]).expect("a server"));
-static SET: LazyLock<MongoSet> = LazyLock::new(|| MongoSet::start().expect("a replica set"));
+use crate::trouble::Troubled;
 
-fn main() -> ExitCode {
-    Deployments::default()
-        .with("mongodb", Tier::Full, || run(false))
-        .with("mongodb-set", Tier::Full, || run(true))
-        .run()
+const SET_OF_THREE: &str = "mongodb-set";
+
+static SERVERS: OnceLock<Servers> = OnceLock::new();
+
+enum Servers {
+    Standalone(Box<MongoServer>),
+    Set(MongoSet),
+    Sharded(Box<MongoCluster>),
 }
 
-fn run(is_set: bool) -> ExitCode {
+fn main() -> ExitCode {
+    let set = |with_data, arbiters| MongoSet::of(with_data, arbiters).expect("a replica set");
+    let deployments: [(_, Box<dyn FnOnce() -> Servers>); 6] = [
+        ("mongodb", Box::new(|| Servers::Standalone(MongoServer::start(&[]).expect("a server").into()))),
+        (SET_OF_THREE, Box::new(move || Servers::Set(set(3, 0)))),
+        ("mongodb-set-of-one", Box::new(move || Servers::Set(set(1, 0)))),
+        ("mongodb-set-degraded", Box::new(move || Servers::Set(without_a_secondary(set(3, 0))))),
+        ("mongodb-set-arbiter", Box::new(move || Servers::Set(set(2, 1)))),
+        ("mongodb-sharded", Box::new(|| Servers::Sharded(MongoCluster::start().expect("a cluster").into()))),
+    ];
+    let add = |all: Deployments, (name, start)| all.with(name, Tier::Full, move || run(name, start));
+    deployments.into_iter().fold(Deployments::default(), add).run()
+}
+
+fn without_a_secondary(set: MongoSet) -> MongoSet {
+    set.others(set.primary()).next().expect("a secondary").stop();
+    set
+}
+
+fn run(name: &'static str, start: Box<dyn FnOnce() -> Servers>) -> ExitCode {
     // The first start installs the server, which can take longer than the suite allows for a connect.
-    if is_set {
-        LazyLock::force(&SET);
-    } else {
-        LazyLock::force(&SERVER);
-    }
-    suite(move || Box::new(Mongodb { is_set, namespace: "suite".to_owned() }))
+    let servers = SERVERS.get_or_init(start);
+    suite(move || Box::new(Mongodb { name, servers, namespace: "suite".to_owned() }))
 }
 
 fn seeded(servers: &[MongoServer]) -> MongodbConfig {
@@ -61,13 +81,22 @@ impl ReplicaSet for Failing {
 }
 
 struct Mongodb {
-    is_set: bool,
+    name: &'static str,
+    servers: &'static Servers,
     namespace: String,
 }
 
 impl Mongodb {
     fn primary(&self) -> &'static MongoServer {
-        if self.is_set { SET.primary() } else { &SERVER }
+        match self.servers {
+            Servers::Standalone(server) => server,
+            Servers::Set(set) => set.primary(),
+            Servers::Sharded(cluster) => cluster.router(),
+        }
+    }
+
+    fn is_standalone(&self) -> bool {
+        matches!(self.servers, Servers::Standalone(_))
     }
 
     fn run(&self, command: Document) -> Document {
@@ -93,17 +122,20 @@ impl Mongodb {
 #[async_trait]
 impl Harness for Mongodb {
     fn name(&self) -> &'static str {
-        if self.is_set { "mongodb-set" } else { "mongodb" }
+        self.name
     }
 
     async fn connect(&self, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, BackendError> {
-        let servers = if self.is_set { SET.members() } else { std::slice::from_ref(&*SERVER) };
+        let servers = match self.servers {
+            Servers::Set(set) => set.members(),
+            _ => std::slice::from_ref(self.primary()),
+        };
         self.open(context, seeded(servers)).await
     }
 
     fn replica_set(&self) -> Result<StartReplicaSet, &'static str> {
-        if !self.is_set {
-            return Err("a standalone server has no replicas");
+        if self.name != SET_OF_THREE {
+            return Err("only a whole set of three has a majority after a failover");
         }
         Ok(Box::pin(async {
             Ok(Box::new(Failing(MongoSet::start().map_err(|error| error.to_string())?))
@@ -111,9 +143,16 @@ impl Harness for Mongodb {
         }))
     }
 
+    fn troubled_server(&self, trouble: Trouble) -> Result<StartTroubledServer, &'static str> {
+        if !self.is_standalone() {
+            return Err("the standalone deployment runs these cases");
+        }
+        Ok(Box::pin(async move { Ok(Box::new(Troubled::start(trouble)?) as Box<dyn TroubledServer>) }))
+    }
+
     fn cases_at_once(&self) -> usize {
-        // Each request makes three servers work.
-        if self.is_set { 4 } else { 6 }
+        // Each request can make three servers work.
+        if self.is_standalone() { 6 } else { 4 }
     }
 
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
@@ -136,7 +175,7 @@ impl Harness for Mongodb {
             asked.push(namespace.to_owned());
             asked.len() - 1
         });
-        Ok(Box::new(Mongodb { is_set: self.is_set, namespace: format!("suite{at}") }))
+        Ok(Box::new(Mongodb { namespace: format!("suite{at}"), ..*self }))
     }
 }
 
@@ -187,23 +226,23 @@ impl FaultInjector for Mongodb {
 impl ServerControl for Mongodb {
     fn offers(&self, condition: Condition) -> Result<(), &'static str> {
         match condition {
-            Condition::BlockedWrites | Condition::Restart if !self.is_set => Ok(()),
+            Condition::BlockedWrites | Condition::Restart if self.is_standalone() => Ok(()),
             _ => Err("the harness can only block the writes of a standalone server, or restart it"),
         }
     }
 
     async fn begin(&self, condition: Condition) -> Result<(), String> {
         match condition {
-            Condition::Restart => SERVER.stop(),
-            _ => drop(SERVER.try_run("admin", doc! { "fsync": 1, "lock": true })?),
+            Condition::Restart => self.primary().stop(),
+            _ => drop(self.primary().try_run("admin", doc! { "fsync": 1, "lock": true })?),
         }
         Ok(())
     }
 
     async fn end(&self, condition: Condition) -> Result<Misconduct, String> {
         match condition {
-            Condition::Restart => SERVER.restart().map_err(|error| error.to_string())?,
-            _ => drop(SERVER.try_run("admin", doc! { "fsyncUnlock": 1 })?),
+            Condition::Restart => self.primary().restart().map_err(|error| error.to_string())?,
+            _ => drop(self.primary().try_run("admin", doc! { "fsyncUnlock": 1 })?),
         }
         Ok(Misconduct::default())
     }
