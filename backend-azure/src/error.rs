@@ -110,10 +110,12 @@ pub(crate) fn of_reply(reply: &Reply, action: Action) -> StoreError {
         (400..=499, code) if MISCONFIGURED.contains(&code) => {
             (ConfigInvalid, "check the URL's parameters and the account's settings")
         }
-        (300..=399, _) | (400 | 404 | 405, "") => (
-            ConfigInvalid,
-            "check the account, and that endpoint is its blob service, and if it needs https://",
-        ),
+        // Not the service's answer. A proxy may have lost its route for a while.
+        (300..=399, _) | (400 | 404 | 405, "") => {
+            let advice = "check the account, and that endpoint is its blob service, and if it needs https://";
+            return StoreError::refused(ConfigInvalid, format!("the server answered {reply}; {advice}"))
+                .rejected();
+        }
         (200..=299, _) => {
             return StoreError::unknown(
                 Unsupported,

@@ -8,7 +8,7 @@ use crate::SCHEME;
 use crate::config::URLS;
 
 /// Told when the database takes no writes.
-const FULL: &str = "etcd's database is full (NOSPACE alarm) and takes no writes; nothing was granted. Compact and defragment it, then disarm the alarm";
+const FULL: &str = "etcd's database is full (NOSPACE alarm) and takes no writes. Compact and defragment it, then disarm the alarm";
 const DIVERGED: &str = "etcd's members have different data (CORRUPT alarm), and it takes no reads or writes. Replace the member that the alarm names, then disarm the alarm";
 
 const TOO_MANY_OPS: &str =
@@ -242,9 +242,10 @@ fn by_status(does: Does, code: i32, words: &str) -> (ErrorKind, Effect, String) 
             refused,
             "a login was given, and the server has authentication switched off: take it out of the store URL, or of ETCDCTL_USER".to_owned(),
         ),
+        // A write that meets the quota only when it is applied takes effect, and still gets this error.
         RESOURCE_EXHAUSTED if words.contains("database space exceeded") => (
             ErrorKind::Unavailable,
-            refused,
+            does.unanswered(),
             FULL.to_owned(),
         ),
         _ if words.contains("etcdserver: corrupt cluster") => (ErrorKind::Unavailable, does.unanswered(), DIVERGED.to_owned()),
@@ -373,7 +374,7 @@ mod tests {
             (3, "etcdserver: user name is empty", PermissionDenied, Effect::None, "login"),
             (16, "etcdserver: invalid auth token", PermissionDenied, Effect::None, "login"),
             (9, "etcdserver: authentication is not enabled", PermissionDenied, Effect::None, "switched off"),
-            (8, "etcdserver: mvcc: database space exceeded", Unavailable, Effect::None, "NOSPACE"),
+            (8, "etcdserver: mvcc: database space exceeded", Unavailable, Effect::Unknown, "NOSPACE"),
             (8, "etcdserver: too many requests", Unavailable, Effect::None, "overloaded"),
             (3, "etcdserver: too many operations in txn request", ConfigInvalid, Effect::None, "max-txn-ops"),
             (3, "etcdserver: revision of auth store is old", Unavailable, Effect::None, "auth store"),

@@ -65,6 +65,10 @@ impl Reply {
             .map_or_else(|| format!("HTTP {status}"), |said| one_line(said, 300));
         let (kind, advice) = match status {
             401 => (ErrorKind::PermissionDenied, "the API server rejected the credentials; renew them"),
+            // Admission plugins refuse writes in this way until their caches are filled.
+            403 if self.json["message"].as_str().is_some_and(|said| said.contains("not yet ready")) => {
+                (ErrorKind::Unavailable, "the API server is starting")
+            }
             403 if self.has_cause("reason", "NamespaceTerminating") => {
                 (ErrorKind::PermissionDenied, "the namespace is being deleted; use another one")
             }
@@ -85,8 +89,11 @@ impl Reply {
                     self.retry_after,
                 );
             }
+            // An API server that is starting, and a proxy without a route, answer 404 for a while.
             300..=400 | 404..=407 | 415 => {
-                (ErrorKind::ConfigInvalid, "check that the kubeconfig names a Kubernetes API server")
+                let message = format!("{said}: check that the kubeconfig names a Kubernetes API server");
+                let refusal = StoreError::refused(ErrorKind::ConfigInvalid, message);
+                return if status == 400 { refusal } else { refusal.rejected() };
             }
             _ => {
                 return StoreError::unknown(ErrorKind::Unavailable, format!("the API server failed: {said}"));

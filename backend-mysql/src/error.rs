@@ -62,6 +62,7 @@ pub(crate) fn of_statement(error: sqlx::Error) -> StoreError {
             format!("{said}: another session has locked the table or one of its rows"),
             None,
         ),
+        1226 => StoreError::throttled(format!("{said}: raise the account's limit"), None),
         _ => StoreError::unknown(ErrorKind::Unavailable, format!("{said} (error {number})")),
     }
 }

@@ -101,8 +101,10 @@ impl StoreError {
         self.kind == ErrorKind::PermissionDenied && self.is_refusal() && self.cause.is_none()
     }
 
-    /// This error as a rejection of the client, which a waiter waits out.
-    pub(crate) fn rejected(self) -> Self {
+    /// This refusal as one that any request would get, such as that of a proxy without a route. It is an outage for a client
+    /// that has connected, and keeps its kind for one that has not.
+    #[must_use]
+    pub fn rejected(self) -> Self {
         StoreError { cause: Some(Cause::Rejected), ..self }
     }
 

@@ -130,6 +130,12 @@ fn judge(code: &str, detail: &str, source: &str) -> (ErrorKind, Effect, String) 
             // A step before the one that is forbidden may have written.
             (ErrorKind::PermissionDenied, Effect::Unknown, denied_in_script(detail, source))
         }
+        // The same since Redis 7.2, which names what is missing.
+        _ if in_script("ACL failure in script") => (
+            ErrorKind::PermissionDenied,
+            Effect::Unknown,
+            format!("the server's access list forbids a step of the script ({detail}); what the steps before it did stays. Grant the user what is named"),
+        ),
         "READONLY" => (
             ErrorKind::Unavailable,
             none,
@@ -402,6 +408,12 @@ mod tests {
                 PermissionDenied,
                 Effect::Unknown,
                 "+pexpire",
+            ),
+            (
+                "ERR ACL failure in script: User app has no permissions to run the 'pexpire' command script: 1f, on @user_script:2.",
+                PermissionDenied,
+                Effect::Unknown,
+                "'pexpire'",
             ),
             ("READONLY You can't write against a read only replica.", Unavailable, Effect::None, "replica"),
             ("LOADING Redis is loading the dataset in memory", Unavailable, Effect::None, "loading"),

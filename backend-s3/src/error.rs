@@ -85,7 +85,9 @@ pub(crate) fn of_reply(reply: &Reply, permission: &str) -> StoreError {
             (ConfigInvalid, "the record is too large: write smaller values")
         }
         (400, "KMS.ThrottlingException") => {
-            (Unavailable, "KMS limits the rate of requests: enable an S3 Bucket Key")
+            let advice = "KMS limits the rate of requests: enable an S3 Bucket Key";
+            let message = format!("the server answered {reply}; {advice}");
+            return StoreError::throttled(message, reply.retry_after());
         }
         (
             400,
@@ -101,8 +103,11 @@ pub(crate) fn of_reply(reply: &Reply, permission: &str) -> StoreError {
         (400..=499, code) if MISCONFIGURED.contains(&code) => {
             (ConfigInvalid, "check the URL's parameters and the bucket's settings")
         }
+        // Not the service's answer. A proxy may have lost its route for a while.
         (400 | 404 | 405, "") => {
-            (ConfigInvalid, "check that endpoint is an S3 API, and if it needs https://")
+            let advice = "check that endpoint is an S3 API, and if it needs https://";
+            return StoreError::refused(ConfigInvalid, format!("the server answered {reply}; {advice}"))
+                .rejected();
         }
         (200..=299, _) => {
             let message = "the response was not understood: check that endpoint is an S3 API, and that only leasehold writes \

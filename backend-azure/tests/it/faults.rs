@@ -3,6 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use leasehold_azure::{AzureConfig, Credentials, Secret};
+use leasehold_core::backend::Setback;
 use leasehold_core::{Absence, Attempt, Effect, ErrorKind, LeaseBackend, Page};
 use leasehold_record::RecordBackend;
 
@@ -77,6 +78,16 @@ async fn a_refusal_says_what_to_do_and_repeats_no_signature() {
         assert!(!format!("{result:?}").contains("hidden"), "{result:?}");
         assert_refused(result, kind, advice);
     }
+}
+
+#[tokio::test]
+async fn a_proxy_without_a_route_is_an_outage_only_for_a_client_that_has_connected() {
+    let (mock, backend) = connected().await;
+    mock.state().fault = Fault::Answers("GET", 404, "");
+    let later = backend.acquire(&request("job")).await.expect_err("no route");
+    assert_eq!(Setback::of(&later), Setback::Outage, "{later}");
+    let first = connect(&config(&mock)).await.expect_err("no route");
+    assert_eq!(Setback::of_first_connection(&first), Setback::Permanent, "{first}");
 }
 
 #[tokio::test]

@@ -355,7 +355,7 @@ async fn a_full_database_is_told() {
     })
     .await;
     let error = try_attempt(&fixture.backend, &request("m", TTL)).await.expect_err("full");
-    assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::None), "{error}");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::Unknown), "{error}");
     assert!(error.message().contains("NOSPACE"), "{error}");
     assert!(matches!(renew(&fixture.backend, &held).await, RenewAnswer::Renewed { .. }));
     assert!(matches!(release(&fixture.backend, &held).await, Released::Released));

@@ -230,6 +230,10 @@ async fn only_listed_statuses_are_permanent() {
             assert_eq!((error.kind(), error.effect()), (kind, effect), "{status}: {error}");
         }
     }
+    mock.state().failure = Some(403);
+    mock.state().reason = Some("leases \"job\" is forbidden: not yet ready to handle request");
+    let error = try_once(&mock).await.expect_err("starting");
+    assert_eq!((error.kind(), error.effect()), (ErrorKind::Unavailable, Effect::None), "{error}");
 }
 
 #[tokio::test]

@@ -17,6 +17,8 @@ pub(crate) struct State {
     pub(crate) puts: usize,
     /// The status of every PUT, if they are to fail.
     pub(crate) failure: Option<u16>,
+    /// The message of that failure.
+    pub(crate) reason: Option<&'static str>,
     pub(crate) hides_date: bool,
     /// Lines to add to each response's head.
     pub(crate) headers: &'static str,
@@ -69,7 +71,7 @@ fn answer(mut stream: &TcpStream, state: &Mutex<State>) -> Option<()> {
     let is_rejected = state.token.as_deref().is_some_and(|accepted| accepted != token);
     let (status, reply) = match (method, state.failure, state.leases.get(&name).cloned()) {
         _ if is_rejected => (401, json!({"message": "Unauthorized"})),
-        ("PUT", Some(status), _) => (status, json!({"message": "planted"})),
+        ("PUT", Some(status), _) => (status, json!({"message": state.reason.unwrap_or("planted")})),
         ("PUT", ..) => {
             let mut lease: Value = serde_json::from_slice(&body).ok()?;
             lease["metadata"]["uid"] = "1".into();

@@ -71,8 +71,8 @@ impl TroubledServer for Troubled {
             Trouble::NewCredentials => {
                 format!("ALTER USER {}@localhost IDENTIFIED BY '{}'", self.namespace, self.password.rotate())
             }
-            // A lock wait timeout, without the wait.
-            Trouble::Throttling => self.refuse_writes(1205),
+            // The account's hourly limit, which could not be lifted for the open sessions.
+            Trouble::Throttling => self.refuse_writes(1226),
             _ => self.refuse_writes(31_999),
         });
         Ok(())

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use checks::{assert_listed_in_order, assert_refused, awkward_names, findings, hold, request};
 use leasehold_backend_common::ConfigError;
+use leasehold_core::backend::Setback;
 use leasehold_core::{Effect, ErrorKind, LeaseBackend, Page, Watchdog};
 use leasehold_record::RecordBackend;
 use leasehold_s3::{Credentials, S3Config};
@@ -324,6 +325,7 @@ async fn throttling_keeps_the_connection_and_retry_after_holds_requests_back() {
     for (status, code, retry_after) in [
         (429, "", "retry-after: 60\r\n"),
         (503, "SlowDown", "retry-after: 60\r\n"),
+        (400, "KMS.ThrottlingException", "retry-after: 60\r\n"),
         (400, "ThrottlingException", "retry-after: Fri, 01 Jan 2100 00:00:00 GMT\r\n"),
     ] {
         let (mock, backend) = connected().await;
@@ -422,6 +424,16 @@ async fn a_refusal_says_what_to_do_and_repeats_no_token() {
         assert!(!format!("{result:?}").contains("hidden"), "{result:?}");
         assert_refused(result, kind, advice);
     }
+}
+
+#[tokio::test]
+async fn a_proxy_without_a_route_is_an_outage_only_for_a_client_that_has_connected() {
+    let (mock, backend) = connected().await;
+    mock.state().fault = Fault::Answers("GET", 404, "");
+    let later = backend.acquire(&request("job")).await.expect_err("no route");
+    assert_eq!(Setback::of(&later), Setback::Outage, "{later}");
+    let first = connect(&config(&mock)).await.expect_err("no route");
+    assert_eq!(Setback::of_first_connection(&first), Setback::Permanent, "{first}");
 }
 
 #[tokio::test]

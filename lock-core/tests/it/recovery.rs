@@ -24,6 +24,8 @@ struct Server {
     context: BackendContext,
     began: Instant,
     incarnation: Arc<Mutex<Option<Arc<Incarnation>>>>,
+    /// How long a read of the note takes.
+    distance: Duration,
 }
 
 struct World {
@@ -49,7 +51,13 @@ impl World {
         let memory = MemoryBackend::new(context.clone());
         World {
             store,
-            server: Server { memory, context, began: Instant::now(), incarnation: Arc::default() },
+            server: Server {
+                memory,
+                context,
+                began: Instant::now(),
+                incarnation: Arc::default(),
+                distance: Duration::ZERO,
+            },
         }
     }
 
@@ -118,9 +126,18 @@ impl LeaseBackend for Server {
     async fn close(&self) {}
 }
 
+#[async_trait]
 impl Forgetful for Server {
     fn incarnation(&self, _: &LeaseName) -> Option<Arc<Incarnation>> {
         self.incarnation.lock().expect("no panic").clone()
+    }
+
+    async fn recall(&self, server: &Incarnation) -> Result<Option<Vec<u8>>, BackendError> {
+        if !self.distance.is_zero() {
+            sleep(self.distance).await;
+        }
+        let found = FencedStore::get(&self.memory, &Incarnation::note_name(), &server.note_key()).await?;
+        Ok(found.map(|found| found.value))
     }
 }
 
@@ -281,6 +298,26 @@ async fn a_waiter_outlasts_the_delay_outside_the_queue_whatever_its_outage_limit
     assert_eq!(delay(world.lock("n").ttl(TTL / 10)).await, None);
     waiting.await.expect("no panic").expect("granted").release().await.expect("released");
     assert_eq!(began.elapsed().as_secs(), 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_try_ends_although_the_server_keeps_changing() {
+    let mut world = World::new(|_| {}).await;
+    world.server.distance = Duration::from_millis(100);
+    let failovers = async {
+        for number in 0..10_000 {
+            world.promote(&number.to_string());
+            sleep(Duration::from_millis(30)).await;
+        }
+    };
+    let lock = world.lock("n");
+    tokio::select! {
+        () = failovers => panic!("the try has outlasted five minutes"),
+        tried = lock.try_acquire() => {
+            let error = tried.expect_err("no server to trust");
+            assert!(error.to_string().contains("identity keeps changing"), "{error}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -30,6 +30,6 @@ pub(super) enum Reply {
     Applied(Box<Applied>),
     /// The outcome is unknown.
     Failed(BackendError),
-    /// Nothing was applied. The call goes on with the transaction's deadline.
-    SendAlone(Box<Txn>, BootTime),
+    /// The transaction was refused, and the call goes on with its deadline. The flag says that it may have been applied.
+    SendAlone(Box<Txn>, BootTime, bool),
 }

@@ -15,8 +15,8 @@ use tokio::sync::oneshot;
 
 use crate::SCHEME;
 use crate::conn::link::backlog::{Applied, Backlog, Queued, Reply};
-use crate::conn::link::{Answered, Link};
-use crate::error::{Does, ERRORS, Failure, stopped, timed_out};
+use crate::conn::link::{Answered, Link, refusal_of_a_copy};
+use crate::error::{Does, ERRORS, Failure, is_full, stopped, timed_out};
 
 /// Calls in one transaction. They and their own operations share the server's `--max-txn-ops` of 128.
 const CALLS_MAX: usize = 48;
@@ -87,8 +87,11 @@ impl Link {
         match reply {
             Some(Ok(Reply::Applied(applied))) => Ok(*applied),
             Some(Ok(Reply::Failed(error))) => Err(error.into()),
-            Some(Ok(Reply::SendAlone(txn, deadline))) => {
-                self.txn(Does::Guarded, self.until(op, deadline), *txn).await.map(Applied::from)
+            Some(Ok(Reply::SendAlone(txn, deadline, unknown))) => {
+                let answer = self.txn(Does::Guarded, self.until(op, deadline), *txn).await;
+                let mut answered = answer.map_err(|e| refusal_of_a_copy(op, Does::Guarded, e, unknown))?;
+                answered.may_come_again |= unknown;
+                Ok(answered.into())
             }
             _ if self.now() < call.first_deadline() => Err(stopped(op, Does::Guarded).into()),
             _ => Err(timed_out(op, Does::Guarded, self.now().since(started)).into()),
@@ -118,16 +121,20 @@ impl Link {
                     }
                 }
             }
-            Err(Failure::Error(error)) if error.effect() == Effect::Unknown => {
+            // A full database still takes a release that is sent alone.
+            Err(Failure::Error(error)) if error.effect() == Effect::Unknown && !is_full(&error) => {
                 for call in calls {
                     let own =
                         BackendError::new(error.kind(), Effect::Unknown, SCHEME, call.op, error.message());
                     let _ = call.reply.send(Reply::Failed(own));
                 }
             }
-            Err(_) => calls
-                .into_iter()
-                .for_each(|call| _ = call.reply.send(Reply::SendAlone(Box::new(call.txn), deadline))),
+            Err(failure) => {
+                let unknown = matches!(&failure, Failure::Error(error) if is_full(error));
+                for call in calls {
+                    let _ = call.reply.send(Reply::SendAlone(Box::new(call.txn), deadline, unknown));
+                }
+            }
         }
     }
 }

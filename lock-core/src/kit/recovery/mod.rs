@@ -35,6 +35,8 @@ use note::Note;
 
 /// For how long a note that came with the identity is trusted enough to be replaced.
 const NOTE_FRESH_FOR: Duration = Duration::from_secs(1);
+/// Each look at a new server has its own timeout, so their number is limited.
+const LOOKS_MAX: usize = 4;
 
 /// `store` with the recovery delay, if it needs one.
 pub(crate) fn with_recovery_delay(
@@ -201,7 +203,7 @@ impl Verdict {
 impl Recovering {
     /// The verdict on the server that has `name` now.
     async fn verdict(&self, name: &LeaseName) -> Result<Option<Arc<Verdict>>, BackendError> {
-        loop {
+        for _ in 0..LOOKS_MAX {
             let Some(server) = self.store.facets().forgetful.and_then(|store| store.incarnation(name)) else {
                 return Ok(None);
             };
@@ -232,6 +234,8 @@ impl Recovering {
                 shard.verdict = verdict;
             }
         }
+        let message = "the server's identity keeps changing: check that its address leads to one primary";
+        Err(BackendError::refusal(ErrorKind::Unavailable, self.profile().name, "acquire", message))
     }
 
     fn judging(&self, name: LeaseName, server: Arc<Incarnation>, known: Option<Arc<Verdict>>) -> Judging {
