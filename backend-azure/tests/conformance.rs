@@ -56,6 +56,11 @@ impl Harness for Azure {
         self.connect_at(context, self.server()).await
     }
 
+    /// A grant is taken over some seconds after its TTL, because `Date` is coarse. One case awaits that for each request of a call.
+    fn case_limit(&self) -> Option<Duration> {
+        Some(Duration::from_secs(180))
+    }
+
     fn over_tcp(&self) -> Result<&dyn OverTcp, &'static str> {
         Ok(self)
     }

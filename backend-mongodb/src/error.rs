@@ -123,6 +123,12 @@ pub(crate) fn of_member(address: &ServerAddress) -> StoreError {
     StoreError::refused(ErrorKind::Unavailable, message)
 }
 
+/// It ends the connection, so the next request has a new login.
+pub(crate) fn outdated_link() -> StoreError {
+    let message = "the deployment or the user's role has changed since the last login";
+    StoreError::refused(ErrorKind::Unavailable, message)
+}
+
 pub(crate) fn malformed() -> StoreError {
     StoreError::unknown(ErrorKind::Other, "the response was not understood: check that the server is MongoDB")
 }

@@ -6,7 +6,6 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use leasehold_core::ErrorKind;
 use leasehold_record::{Reading, StoreError};
 use mongodb::Database;
 use parking_lot::Mutex;
@@ -55,8 +54,7 @@ impl Link {
         let (database, topology) = self.logins.log_in().await?;
         // The request was written for this link's topology.
         if topology != self.topology {
-            let message = "the deployment or the user's role has changed since the last login";
-            return Err(StoreError::refused(ErrorKind::Unavailable, message));
+            return Err(error::outdated_link());
         }
         Ok(Arc::clone(current.insert(Arc::new(database))))
     }

@@ -37,6 +37,9 @@ impl Link {
     pub(crate) async fn query(&self, command: &Document) -> Result<Vec<Bson>, StoreError> {
         let replies = match self.send(|database| self.batches(database, command)).await? {
             Err(error) if error::code(&error) == Some(NO_SUCH_COLLECTION) => Vec::new(),
+            Err(error) if error::is_denial(&error) && self.has_lost_shard_time().await? => {
+                return Err(error::outdated_link());
+            }
             replies => replies.map_err(|error| error::of_request(&error, &self.config))?,
         };
         let mut documents = Vec::new();
@@ -50,6 +53,12 @@ impl Link {
             }
         }
         Ok(documents)
+    }
+
+    /// Whether a denied read lacks only `collStats`. While a whole role is replaced, the link keeps the shard's clock.
+    async fn has_lost_shard_time(&self) -> Result<bool, StoreError> {
+        let find = doc! { "find": self.config.collection(), "filter": { "_id": "" } };
+        Ok(self.topology == Topology::Sharded { has_shard_time: true } && self.try_run(&find).await?.is_ok())
     }
 
     /// The responses to a query. Each has at most 16 MiB.

@@ -194,13 +194,13 @@ impl Call<'_> {
             let state = self.state(&request.name, &mut raw)?;
             let meta = raw.next().map(|raw| self.decode_meta(Some(raw))).transpose()?;
             let lease = &state.lease;
-            // The write checks only the lease record, so the floor counts as a cached one. A waiter's refusal is a poll.
-            let needs_no_proof = || match state.refusal(&request.claim()) {
-                _ if lease.vanished.is_some() => false,
-                Some(_) => state.has_entry_of(&request.owner),
-                None => lease.live().is_none() && meta.is_none_or(|meta| meta == *client.meta.lock()),
-            };
-            if lease.slot.timing.is_unproven && needs_no_proof() {
+            // The write checks only the lease record, so the floor counts as a cached one.
+            if lease.slot.timing.is_unproven
+                && lease.vanished.is_none()
+                && lease.live().is_none()
+                && state.refusal(&request.claim()).is_none()
+                && meta.is_none_or(|meta| meta == *client.meta.lock())
+            {
                 return Ok((state, None));
             }
             if self.may_rely_on(lease.slot.timing) {

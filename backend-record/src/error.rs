@@ -94,6 +94,7 @@ impl StoreError {
             && !self.ends_connection()
             && !matches!(self.kind, ErrorKind::Timeout | ErrorKind::Closed)
             && self.cause != Some(Cause::Rejected)
+            && self.retry_after().is_none()
     }
 
     /// Whether a permission is missing, or the client is rejected and has yet to find that out.

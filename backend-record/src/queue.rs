@@ -31,11 +31,6 @@ impl State {
         earlier.filter(move |entry| entry.is_waiter() && conflicts(mode, entry.mode()))
     }
 
-    pub(crate) fn has_entry_of(&self, owner: &OwnerId) -> bool {
-        let ticket = queue_ticket(owner);
-        self.queue.iter().flat_map(|queue| &queue.data.entries).any(|entry| entry.ticket() == ticket)
-    }
-
     /// Whether the name is taken in a mode that excludes the claim.
     pub(crate) fn is_taken_against(&self, claim: &Claim) -> bool {
         let Seen { record, readers, now, .. } = &self.lease;

@@ -1,10 +1,11 @@
 //! A sharded cluster, whose routers have clocks of their own and know only the databases that were written to.
 
 use leasehold_backend_common::Secret;
-use leasehold_core::Page;
+use leasehold_core::{Page, RenewAnswer, Renewal};
 use leasehold_testkit::mongodb::MongoCluster;
 use leasehold_testkit::mongodb::bson::{Bson, doc};
 
+use super::replication::answered;
 use super::*;
 
 static CLUSTER: LazyLock<MongoCluster> = LazyLock::new(|| MongoCluster::secured().expect("a cluster"));
@@ -64,6 +65,19 @@ async fn a_user_who_cannot_get_the_shards_time_has_leases_and_a_warning() {
     let backend = connect(&config).await.expect("connected");
     grant(&backend, "job").await;
     assert_eq!(findings(&backend).await, ["LH757: collStats is denied on timeless.leasehold_records"]);
+}
+
+#[tokio::test]
+async fn a_holder_keeps_its_lease_when_it_may_no_longer_get_the_shards_time() {
+    let config = user_with_actions("revoked", &["find", "insert", "update", "collStats"]);
+    let backend = connect(&config).await.expect("connected");
+    let held = grant(&backend, "job").await;
+    let stats =
+        doc! { "resource": { "db": "revoked", "collection": "leasehold_records" }, "actions": ["collStats"] };
+    CLUSTER.router().run("revoked", doc! { "revokePrivilegesFromRole": "least", "privileges": [stats] });
+    let renewal = || [Renewal::new(held.claim(), held.ttl, WATCHDOG.context().now())];
+    let renewed = answered(async || backend.renew(&renewal()).await.remove(0)).await;
+    assert!(matches!(renewed, RenewAnswer::Renewed { .. }), "{renewed:?}");
 }
 
 #[tokio::test]

@@ -42,6 +42,19 @@ async fn a_try_is_refused_only_for_a_holder_that_the_primary_has() {
     assert!(world.try_once().await.is_none());
 }
 
+/// The refusal may be its last, and its caller then reports the name as busy.
+#[tokio::test]
+async fn a_waiter_is_refused_only_for_a_holder_that_the_primary_has() {
+    let world = World::of(Memory::exact());
+    let held = world.try_once().await.expect("free");
+    let (backend, request) = (world.client().await, world.request());
+    let _waiter = backend.waiter(&request).await.expect("queued");
+    assert!(world.store.contents.lock().records.contains_key("queue/job"));
+    world.depose();
+    world.free(&world.client().await, &held).await;
+    assert!(granted(backend.acquire(&request).await).is_some());
+}
+
 #[tokio::test]
 async fn a_renewal_that_the_former_primary_has_missed_prevents_a_takeover() {
     let world = World::of(Memory::exact());

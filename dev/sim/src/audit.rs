@@ -2,13 +2,11 @@
 //!
 //! A false loss, refusal or release harms no exclusion, so the histories allow it during faults.
 
-use std::collections::HashSet;
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Claim, Facets, Inspection, LeaseBackend, LeaseName, OwnerId,
-    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
+    AcquireRequest, Attempt, BackendError, Claim, Facets, Inspection, LeaseBackend, LeaseName, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
 };
 use leasehold_record::{Body, RecordBackend};
 
@@ -18,8 +16,6 @@ use crate::records::Records;
 pub(crate) struct Audited {
     inner: RecordBackend,
     records: Records,
-    /// The refusal of one of these is a poll.
-    waiters: Mutex<HashSet<OwnerId>>,
 }
 
 impl fmt::Debug for Audited {
@@ -30,7 +26,7 @@ impl fmt::Debug for Audited {
 
 impl Audited {
     pub(crate) fn new(inner: RecordBackend, records: Records) -> Self {
-        Audited { inner, records, waiters: Mutex::default() }
+        Audited { inner, records }
     }
 
     /// Reports `answer` if the record was `before` throughout the call, and `contradicts` it.
@@ -72,9 +68,10 @@ impl LeaseBackend for Audited {
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let before = self.records.lease(&request.name);
         let attempt = self.inner.acquire(request).await?;
-        let waits = self.waiters.lock().unwrap_or_else(PoisonError::into_inner).contains(&request.owner);
-        if matches!(&attempt, Attempt::Held(held) if held.holder.is_some() && !waits) {
-            self.check(&request.name, before.as_ref(), "a try is refused", |record| record.holder.is_none());
+        if matches!(&attempt, Attempt::Held(held) if held.holder.is_some()) {
+            self.check(&request.name, before.as_ref(), "an acquire is refused", |record| {
+                record.holder.is_none()
+            });
         }
         Ok(attempt)
     }
@@ -104,7 +101,6 @@ impl LeaseBackend for Audited {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner).insert(request.owner);
         self.inner.waiter(request).await
     }
 

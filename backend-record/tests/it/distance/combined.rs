@@ -75,6 +75,20 @@ async fn a_locked_or_forbidden_record_fails_only_its_own_call_and_delays_others_
 }
 
 #[tokio::test(start_paused = true)]
+async fn calls_still_share_requests_after_a_rate_limit() {
+    let (far, backend) = combining().await;
+    let pause = Duration::from_millis(100);
+    far.server.lock().refusal = Some(StoreError::throttled("too many requests", Some(pause)));
+    assert!(join_all((0..TASKS).map(|name| cycle(&far, &backend, name))).await.iter().all(Result::is_err));
+    sleep(pause * 2).await;
+    far.server.lock().refusal = None;
+    far.server.lock().requests = 0;
+    try_join_all((0..TASKS).map(|name| cycle(&far, &backend, name))).await.expect("served");
+    let requests = far.server.lock().requests;
+    assert!(requests <= TASKS / 3, "{requests} requests");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_call_that_is_dropped_at_any_moment_takes_no_other_with_it() {
     for after in 0..30 {
         let (far, backend) = combining().await;
