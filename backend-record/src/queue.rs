@@ -5,8 +5,7 @@
 use std::time::Duration;
 
 use leasehold_core::{
-    BackendError, Claim, Contention, LeaseName, Mode, OwnerId, QueueEntry, WaitQueue, async_trait,
-    queue_ticket,
+    BackendError, Claim, Contention, LeaseName, Mode, QueueEntry, WaitQueue, async_trait, queue_ticket,
 };
 
 use crate::call::{Call, Client, Raw, Slot};

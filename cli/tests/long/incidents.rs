@@ -1,6 +1,7 @@
 //! The incident campaign on each network store: `cargo xtask test incidents`, or one row with `-- silent::redis`.
 
 #![cfg(all(
+    feature = "azure",
     feature = "etcd",
     feature = "kubernetes",
     feature = "mongodb",
@@ -54,6 +55,7 @@ macro_rules! stores {
 }
 
 stores! {
+    azure = crate::incident::stores::azure::Azure,
     etcd = crate::incident::stores::etcd::Etcd,
     kubernetes = crate::incident::stores::kubernetes::Kubernetes,
     mariadb = crate::incident::stores::mysql::MariaDb,
@@ -65,7 +67,7 @@ stores! {
     zk = crate::incident::stores::zk::Zk,
 }
 
-rows!(refuses, Refuses: etcd, kubernetes, mariadb, mongodb, postgres_advisory, postgres_rows, redis, s3, zk);
-rows!(silent, Silent: etcd, kubernetes, mariadb, mongodb, postgres_advisory, postgres_rows, redis, s3, zk);
+rows!(refuses, Refuses: azure, etcd, kubernetes, mariadb, mongodb, postgres_advisory, postgres_rows, redis, s3, zk);
+rows!(silent, Silent: azure, etcd, kubernetes, mariadb, mongodb, postgres_advisory, postgres_rows, redis, s3, zk);
 rows!(read_only, ReadOnly: mariadb, mongodb, postgres_advisory, postgres_rows, redis);
-rows!(denies, Denies: etcd, kubernetes, mariadb, mongodb, postgres_advisory, postgres_rows, redis, s3, zk);
+rows!(denies, Denies: azure, etcd, kubernetes, mariadb, mongodb, postgres_advisory, postgres_rows, redis, s3, zk);

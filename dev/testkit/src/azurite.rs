@@ -41,6 +41,7 @@ pub struct AzuriteServer {
     /// First, so that it ends before its directory is removed.
     proc: Proc,
     node: PathBuf,
+    account_key: &'static str,
     admin: Admin,
     _dir: Scratch,
     port: Port,
@@ -52,7 +53,15 @@ impl AzuriteServer {
     /// # Errors
     /// [`StartError`].
     pub fn start() -> Result<Self, StartError> {
-        Self::launch(None)
+        Self::launch(None, KEY)
+    }
+
+    /// Starts a server whose account has another key, so that it denies the clients of all others.
+    ///
+    /// # Errors
+    /// [`StartError`].
+    pub fn start_with_another_key() -> Result<Self, StartError> {
+        Self::launch(None, "another+dummy+key+00")
     }
 
     /// Starts a server with TLS, which also accepts unsigned OAuth tokens. `ca` has signed `cert`.
@@ -60,17 +69,17 @@ impl AzuriteServer {
     /// # Errors
     /// [`StartError`].
     pub fn start_tls(ca: &Path, cert: &Path, key: &Path) -> Result<Self, StartError> {
-        Self::launch(Some([ca, cert, key]))
+        Self::launch(Some([ca, cert, key]), KEY)
     }
 
-    fn launch(tls: Option<[&Path; 3]>) -> Result<Self, StartError> {
+    fn launch(tls: Option<[&Path; 3]>, account_key: &'static str) -> Result<Self, StartError> {
         let program = crate::installed::path_of(AZURITE, "azurite", VERSION).map_err(failed)?;
         let node = Some(program.with_file_name("node")).filter(|own| own.exists()).unwrap_or("node".into());
         let (dir, port) = (Scratch::in_memory(), Port::pick().map_err(StartError::NoPort)?);
         let preload = dir.join("no-collector.cjs");
         std::fs::write(&preload, NO_COLLECTOR).map_err(failed)?;
         let mut proc = spawn_logged(&node, &dir.join("log"), |command| {
-            command.env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{KEY}")).env_remove("AZURITE_DB");
+            command.env("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{account_key}")).env_remove("AZURITE_DB");
             command.current_dir(dir.path()).arg("--require").arg(&preload).arg(&program).args([
                 "--inMemoryPersistence",
                 "--disableTelemetry",
@@ -87,7 +96,8 @@ impl AzuriteServer {
         let signed = format!("{ACCOUNT}\nrwdlc\nb\nsco\n\n{DISTANT}\n\n\n{SIGNED_VERSION}\n");
         let admin = Admin {
             endpoint: format!("{}://{}/{ACCOUNT}", if tls.is_some() { "https" } else { "http" }, port.addr()),
-            sas: sas(&node, &format!("sp=rwdlc&ss=b&srt=sco&se={DISTANT}"), &signed).map_err(failed)?,
+            sas: sas(&node, account_key, &format!("sp=rwdlc&ss=b&srt=sco&se={DISTANT}"), &signed)
+                .map_err(failed)?,
             ca: tls.map(|[ca, ..]| ca.to_owned()),
         };
         let pid = proc.pid();
@@ -96,7 +106,7 @@ impl AzuriteServer {
             admin.curl("PUT", &format!("/{CONTAINER}?restype=container"), &[], "")
         };
         poll_ready((START_WITHIN, LOOK_EVERY), || dir.read("log"), || proc.try_wait().ok()?, ready)?;
-        Ok(AzuriteServer { proc, node, admin, _dir: dir, port })
+        Ok(AzuriteServer { proc, node, account_key, admin, _dir: dir, port })
     }
 
     /// Its address.
@@ -137,7 +147,8 @@ impl AzuriteServer {
         let signed = format!(
             "{permissions}\n\n{DISTANT}\n/blob/{ACCOUNT}/{container}\n\n\n\n{SIGNED_VERSION}\nc\n\n\n\n\n\n"
         );
-        sas(&self.node, &format!("sp={permissions}&sr=c&se={DISTANT}"), &signed).expect("a signature")
+        sas(&self.node, self.account_key, &format!("sp={permissions}&sr=c&se={DISTANT}"), &signed)
+            .expect("a signature")
     }
 }
 
@@ -171,10 +182,10 @@ impl Admin {
 }
 
 /// `query` with the signature of `signed`. Node.js computes it, so that the testkit needs no cryptography.
-fn sas(node: &Path, query: &str, signed: &str) -> io::Result<String> {
+fn sas(node: &Path, key: &str, query: &str, signed: &str) -> io::Result<String> {
     const SCRIPT: &str = "encodeURIComponent(require('crypto').createHmac('sha256', Buffer.from(process.argv[1], 'base64'))\
                           .update(process.argv[2]).digest('base64'))";
-    let signature = printed(Command::new(node).args(["--print", SCRIPT, KEY, signed]))?;
+    let signature = printed(Command::new(node).args(["--print", SCRIPT, key, signed]))?;
     Ok(format!("sv={SIGNED_VERSION}&{query}&sig={}", signature.trim_end()))
 }
 

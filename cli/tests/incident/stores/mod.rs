@@ -1,5 +1,7 @@
 //! How each store is started, made read-only and made to deny, and what its limits are.
 
+#[cfg(feature = "azure")]
+pub(crate) mod azure;
 #[cfg(feature = "etcd")]
 pub(crate) mod etcd;
 #[cfg(feature = "kubernetes")]
