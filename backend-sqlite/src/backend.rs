@@ -219,6 +219,7 @@ impl LeaseBackend for SqliteBackend {
         facets.last_grants = Some(self);
         facets.convert = Some(self);
         facets.waiters = Some(self);
+        facets.checks_rivals = true;
         facets
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use leasehold_core::backend::Rival;
 use leasehold_core::fork::Lazy;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, ErrorKind, Grant, LeaseName,
@@ -159,8 +160,7 @@ fn with_room(sql: &'static str, arguments: usize) -> Query {
 
 /// What became of one attempt.
 enum Tried {
-    /// With the time that the countdown began from.
-    Granted(Token, BootTime),
+    Granted(Grant),
     /// The file was busy, and a look told that the name is another owner's.
     Held(Contention),
     /// By the statement; a look tells by whom.
@@ -238,12 +238,7 @@ impl Store {
             })
             .await?;
         match tried {
-            Tried::Granted(token, from) => {
-                let mut grant = Grant::of(request, token);
-                // The countdown began with this try, not with those that found the file busy.
-                grant.anchor = from;
-                Ok(Ok(grant))
-            }
+            Tried::Granted(grant) => Ok(Ok(grant)),
             Tried::Held(seen) => Ok(Err(Some(seen))),
             Tried::Refused => Ok(Err(self.refusal(file, request, give_up).boxed().await?)),
         }
@@ -263,10 +258,16 @@ impl Store {
                 Ok(rows) => {
                     let Some(row) = rows.first() else { return Ok(Tried::Refused) };
                     let token: i64 = row.try_get(0).map_err(|e| native(OP, e))?;
-                    return Token::try_from(token).map(|token| Tried::Granted(token, now)).map_err(|e| {
+                    let token = Token::try_from(token).map_err(|e| {
                         let message = format!("the store granted an invalid token ({e})");
                         BackendError::new(ErrorKind::TokenRegression, Effect::Unknown, SCHEME, OP, message)
-                    });
+                    })?;
+                    let mut grant = Grant::of(request, token);
+                    // The countdown began with this try, not with those that found the file busy.
+                    grant.anchor = now;
+                    grant.is_unrivalled =
+                        matches!(request.rival, Some(Rival::Permits(_))) && row.try_get(1).unwrap_or(false);
+                    return Ok(Tried::Granted(grant));
                 }
                 Err(e) if is_busy(&e) => {
                     // Looking waits for no writer: whoever is told "held" need not wait for the file.

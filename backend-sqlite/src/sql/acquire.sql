@@ -6,6 +6,8 @@
 -- ?11 wall clock in ms, for the queue
 -- Returns: the token. NOT NULL refuses a token that is NULL (code 1299): beyond the epoch's last, or without a
 -- floor of all names that can be read. A look at the name tells the two apart.
+-- It also returns whether the file has no fenced values, and so no semaphore. Their table is made by its first write, so
+-- this statement cannot name it.
 --
 -- In the update, `excluded.token` is the next token as the floors and the wall clock have it, which is read here,
 -- in the statement; 4503599627370495 is 2^52 - 1. A wall clock before 1970, or beyond 2^52 µs (2112), counts as
@@ -65,4 +67,4 @@ ON CONFLICT (name) DO UPDATE
                      WHERE w.name = ?1 AND w.expires_ms - ?11 BETWEEN 1 AND 10000
                        AND w.id < coalesce((SELECT id FROM leasehold_waiters WHERE name = ?1 AND owner = ?2),
                                            9223372036854775807)))
-RETURNING token
+RETURNING token, NOT EXISTS (SELECT 1 FROM sqlite_schema WHERE name = 'leasehold_fence_values')
