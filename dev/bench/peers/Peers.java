@@ -170,7 +170,7 @@ public class Peers {
             case "curator-rw" -> curatorReadWrite(curator(address));
             case "curator-semaphore" -> curatorSemaphore(curator(address), limit);
             case "spring" -> spring("jdbc:postgresql://" + address + "/postgres?user=postgres", client == 0);
-            case "spring-mariadb" -> spring("jdbc:mariadb://" + address + "/app?user=root", client == 0);
+            case "spring-mariadb" -> spring("jdbc:mariadb://" + address + "/app?sslMode=disable&user=root", client == 0);
             case "shedlock" -> shedLock(address);
             default -> throw new IllegalArgumentException(library);
         });
