@@ -29,12 +29,12 @@ pub(crate) struct Link {
 impl Link {
     /// Sends a request, and once more after a new login if the server did not run it for want of a valid one. The driver
     /// opens sockets by itself with the password that it started with, and keeps those whose user has been dropped.
-    pub(crate) async fn send<T, F>(
+    pub(crate) async fn send<T: Send, F>(
         &self,
-        request: impl Fn(Arc<Database>) -> F,
+        request: impl Fn(Arc<Database>) -> F + Send + Sync,
     ) -> Result<mongodb::error::Result<T>, StoreError>
     where
-        F: Future<Output = mongodb::error::Result<T>>,
+        F: Future<Output = mongodb::error::Result<T>> + Send,
     {
         let database = self.database().await?;
         let reply = self.logins.patiently(self.logins.patience(), || request(Arc::clone(&database))).await;

@@ -82,13 +82,13 @@ impl Logins {
     }
 
     /// Repeats a throttled request for up to `patience`.
-    pub(crate) async fn patiently<T, F>(
+    pub(crate) async fn patiently<T: Send, F>(
         &self,
         patience: Duration,
-        request: impl Fn() -> F,
+        request: impl Fn() -> F + Send,
     ) -> mongodb::error::Result<T>
     where
-        F: Future<Output = mongodb::error::Result<T>>,
+        F: Future<Output = mongodb::error::Result<T>> + Send,
     {
         let give_up = self.context.now() + patience;
         let mut backoff = Backoff::new(THROTTLED_PAUSE, THROTTLED_PAUSE_MAX);
