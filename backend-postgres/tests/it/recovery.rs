@@ -39,7 +39,8 @@ impl Site {
     }
 
     fn with_standby() -> Self {
-        let mut site = Site::alone(PostgresOptions::new());
+        // The checkpoint of a later base backup would remove log that a slow standby has yet to receive.
+        let mut site = Site::alone(PostgresOptions::new().set("wal_keep_size", "16MB"));
         site.standby = Some(PostgresOptions::new().standby_of(&site.primary).start().expect("a standby"));
         site
     }
@@ -172,6 +173,8 @@ async fn a_second_standby_that_commits_do_not_wait_for_brings_the_delay_back() {
     assert_free(&client, "n").await;
     assert!(site.primary.sql(NOTE).contains(r#""survives_failover":true"#));
     let _second = PostgresOptions::new().standby_of(&site.primary).start().expect("a standby");
+    let standbys = || site.primary.sql("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'");
+    until("both standbys follow", TTL, async || (standbys() == "2").then_some(())).await;
     // The client's connections stay open.
     until("the note changes", TTL, async || {
         drop(ask(&client, "n", ttl).await);

@@ -164,7 +164,7 @@ const NETWORK_STORES: &str = "backend-kubernetes/conformance/k8s-queue backend-k
 /// TLS changes only how a client connects and listens.
 const TLS_AREAS: Words = &["config link wait"];
 /// A set's members change only how long a request waits for its majority.
-const MAJORITY_AREAS: Words = &["config examine expiry fence mutex order release renew wait"];
+const MAJORITY_AREAS: Words = &["config examine expiry fence mutex release renew wait"];
 /// These tests, like the modules that their row leaves out, need `LD_PRELOAD`, which a static program ignores.
 const PRELOADING: &str = "--skip gc::gc_keeps_expired_keys_until_an_earlier_run_confirms_its_clock \
     --skip periods::a_calendar_job_runs_on_each_local_day_and_is_told_which \
