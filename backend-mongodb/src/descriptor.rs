@@ -46,6 +46,7 @@ const EXPLAINED: &[Parameter] = &[
     Parameter::public("poll_interval", Parameter::TIME, "`250ms`", "the longest pause between two reads of the first waiter"),
     Parameter::connections("`10`"),
     Parameter::public("connect_timeout", Parameter::TIME, "`2s`", "timeout of finding the primary, and again of logging in to it"),
+    Parameter::op_timeout("`5s`"),
     Parameter::public("tls_ca", Parameter::PEM, "the driver's public CAs", "CA certificates that verify the server").path(),
     Parameter::public("tls_cert", Parameter::PEM, "", "this client's certificate and its key").path(),
 ];
