@@ -72,6 +72,9 @@ impl Harness for Kubernetes {
         if self.has_queue {
             return Err("the deployment without a queue runs this case");
         }
+        if trouble == Trouble::Throttling {
+            return Err("the API server admits a lone request even at a priority level without seats");
+        }
         Ok(Box::pin(async move {
             Ok(Box::new(troubled::Troubled::start(trouble).await?) as Box<dyn TroubledServer>)
         }))

@@ -1,4 +1,4 @@
-//! A service account of the shared server whose token is replaced, or whose writes the server throttles or cannot admit.
+//! A service account of the shared server whose token is replaced, or whose writes the server cannot admit.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use crate::support::{SERVER, config, create_namespace, file, lease_path, request, request_with};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
-const FLOW_CONTROL: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
 
 pub(crate) struct Troubled {
@@ -83,19 +82,6 @@ impl Troubled {
         }
     }
 
-    /// Gives the account a priority level without any seat.
-    async fn throttle(&self) -> Result<(), String> {
-        let limited = json!({"nominalConcurrencyShares": 0, "borrowingLimitPercent": 0, "limitResponse": {"type": "Reject"}});
-        let level = json!({"spec": {"type": "Limited", "limited": limited}});
-        self.create(&format!("{FLOW_CONTROL}/prioritylevelconfigurations"), level).await?;
-        let rule = json!({
-            "subjects": [{"kind": "ServiceAccount", "serviceAccount": {"name": self.name, "namespace": self.name}}],
-            "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}],
-        });
-        let schema = json!({"spec": {"priorityLevelConfiguration": {"name": self.name}, "rules": [rule]}});
-        self.create(&format!("{FLOW_CONTROL}/flowschemas"), schema).await.map(drop)
-    }
-
     async fn fail_admission(&self) -> Result<(), String> {
         let webhook = json!({
             "name": "absent.leasehold.test",
@@ -129,7 +115,6 @@ impl TroubledServer for Troubled {
     async fn begin(&self) -> Result<(), String> {
         let status = match self.trouble {
             Trouble::NewCredentials => self.delete(&self.accounts()).await.map(|()| 401),
-            Trouble::Throttling => self.throttle().await.map(|()| 429),
             _ => self.fail_admission().await.map(|()| 500),
         };
         self.until_writes_get(status?).await
@@ -138,7 +123,6 @@ impl TroubledServer for Troubled {
     async fn end(&self) -> Result<(), String> {
         match self.trouble {
             Trouble::NewCredentials => self.log_in().await?,
-            Trouble::Throttling => self.delete(&format!("{FLOW_CONTROL}/flowschemas")).await?,
             _ => self.delete(WEBHOOKS).await?,
         }
         self.until_writes_get(201).await

@@ -6,6 +6,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use kube_client::config::Kubeconfig;
+use leasehold_backend_common::Params;
+use leasehold_backend_common::net::install_crypto_provider;
 use leasehold_core::OwnerId;
 use leasehold_kubernetes::KubernetesConfig;
 use leasehold_testkit::Scratch;
@@ -44,6 +46,8 @@ pub(crate) async fn request_with(kubeconfig: &Path, method: &str, path: &str, bo
     let kind = if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
     let body = if body.is_null() { Vec::new() } else { body.to_string().into_bytes() };
     let request = http::Request::builder().method(method).uri(path).header("content-type", kind);
+    // Beside MongoDB, the build has two providers, and rustls chooses neither.
+    install_crypto_provider(&Params::new("k8s", &[])).expect("a provider");
     let client = kube_client::Client::try_from(config).expect("a client");
     let response = client.send(request.body(body.into()).expect("a request")).await.expect("a response");
     let status = response.status().as_u16();
