@@ -5,6 +5,7 @@ use leasehold_testkit::mongodb::bson::doc;
 use leasehold_testkit::mongodb::{MongoServer, TEST_COMMANDS};
 use leasehold_testkit::proxy::{Framing, Proxy};
 
+use super::replication::answered;
 use super::*;
 
 const RATE_LIMIT_EXCEEDED: i32 = 462;
@@ -25,8 +26,9 @@ async fn an_overload_costs_no_connection_at_a_login_or_later() {
         let error = backend.acquire(&request("job")).await.expect_err("it is overloaded");
         assert!(error.is_retryable() && error.effect() == effect, "{error}");
     }
-    tokio::time::sleep(Duration::from_millis(200)).await;
-    grant(&backend, "after").await;
+    // Calls fail locally until the pause that the server asked for is over.
+    let after = answered(async || backend.acquire(&request("after")).await).await;
+    assert!(matches!(after, Attempt::Granted(_)), "{after:?}");
     assert_eq!(link.counts().connections, 2, "one to watch the server, and one for requests");
 
     server.fail(&["aggregate"], doc! { "times": 3 }, RATE_LIMIT_EXCEEDED, &[OVERLOADED, RETRYABLE]);
