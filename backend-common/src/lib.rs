@@ -70,17 +70,17 @@ pub mod examine;
 pub mod fence;
 mod file;
 mod flag;
-#[cfg(feature = "net-no-provider")]
+#[cfg(feature = "net")]
 #[doc(hidden)]
 pub mod listen;
-#[cfg(feature = "net-no-provider")]
+#[cfg(feature = "net")]
 pub mod net;
 mod pace;
 mod params;
 mod pauses;
 #[doc(hidden)]
 pub mod per_runtime;
-#[cfg(feature = "net-no-provider")]
+#[cfg(feature = "net")]
 #[doc(hidden)]
 pub mod queue_waiter;
 #[doc(hidden)]
@@ -120,5 +120,5 @@ pub use server_clock::ServerClock;
 pub use stamp::Stamp;
 pub use suggest::did_you_mean;
 pub use tls::{TlsConfig, TlsPem};
-#[cfg(feature = "net-no-provider")]
+#[cfg(feature = "net")]
 pub use tokio_rustls::rustls;

@@ -144,36 +144,24 @@ pub use leasehold_azure as azure;
 pub use leasehold_core::{
     Election, Error, Lease, LeaseClient, Lock, LockAll, OncePer, Token, backend, fork_count,
 };
-#[cfg(feature = "etcd")]
+#[cfg(feature = "etcd-no-provider")]
 pub use leasehold_etcd as etcd;
-#[cfg(all(feature = "etcd-no-provider", not(feature = "etcd")))]
-pub use leasehold_etcd_no_provider as etcd;
-#[cfg(feature = "kubernetes")]
+#[cfg(feature = "kubernetes-no-provider")]
 pub use leasehold_kubernetes as kubernetes;
-#[cfg(all(feature = "kubernetes-no-provider", not(feature = "kubernetes")))]
-pub use leasehold_kubernetes_no_provider as kubernetes;
 #[cfg(feature = "mongodb")]
 pub use leasehold_mongodb as mongodb;
 #[cfg(feature = "mysql")]
 pub use leasehold_mysql as mysql;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "postgres-no-provider")]
 pub use leasehold_postgres as postgres;
-#[cfg(all(feature = "postgres-no-provider", not(feature = "postgres")))]
-pub use leasehold_postgres_no_provider as postgres;
-#[cfg(feature = "redis")]
+#[cfg(feature = "redis-no-provider")]
 pub use leasehold_redis as redis;
-#[cfg(all(feature = "redis-no-provider", not(feature = "redis")))]
-pub use leasehold_redis_no_provider as redis;
-#[cfg(feature = "s3")]
+#[cfg(feature = "s3-no-provider")]
 pub use leasehold_s3 as s3;
-#[cfg(all(feature = "s3-no-provider", not(feature = "s3")))]
-pub use leasehold_s3_no_provider as s3;
 #[cfg(feature = "sqlite")]
 pub use leasehold_sqlite as sqlite;
-#[cfg(feature = "zk")]
+#[cfg(feature = "zk-no-provider")]
 pub use leasehold_zk as zk;
-#[cfg(all(feature = "zk-no-provider", not(feature = "zk")))]
-pub use leasehold_zk_no_provider as zk;
 
 pub use demand::Demand;
 pub use epoch::raise_epoch;

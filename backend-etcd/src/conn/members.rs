@@ -478,7 +478,7 @@ fn tls(config: &EtcdConfig) -> Result<TlsOptions, BackendError> {
     let pem = config.tls.pem(&PARAMS)?;
     pem.check(&PARAMS)?;
     // Without its feature for ring, tonic needs a default provider.
-    if env!("CARGO_PKG_NAME").ends_with("-no-provider") {
+    if cfg!(not(feature = "ring")) {
         leasehold_backend_common::net::install_crypto_provider(&PARAMS)?;
     }
     let mut tls = TlsOptions::new();

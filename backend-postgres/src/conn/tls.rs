@@ -2,8 +2,8 @@
 //!
 //! sqlx always trusts the system's roots as well, and takes neither a verifier nor a stream. So where an authority or a
 //! server name is given, TLS is done here, and sqlx connects to it through a Unix socket that accepts one
-//! connection, from this process only. sqlx also has no TLS without choosing a crypto provider, so the package
-//! `leasehold-postgres-no-provider` does all its TLS here.
+//! connection, from this process only. sqlx also has no TLS without choosing a crypto provider, so a build without the
+//! feature `ring` does all its TLS here.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -32,7 +32,7 @@ const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 const NO_HBA_ENTRY: &str = "28000";
 
 pub(crate) fn sqlx_has_tls() -> bool {
-    !env!("CARGO_PKG_NAME").ends_with("-no-provider")
+    cfg!(feature = "ring")
 }
 
 /// A connection to one host whose TLS is done here.

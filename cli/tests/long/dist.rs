@@ -159,7 +159,7 @@ impl Pod {
 fn a_pid_1_without_root_wins_an_election_and_answers_its_probes() {
     needs!(Root);
     let server = KubeServer::start(&[]).expect("a server");
-    let role = concat!(env!("CARGO_MANIFEST_DIR"), "/../backend-kubernetes/manifests/role.yaml");
+    let role = concat!(env!("CARGO_MANIFEST_DIR"), "/../backend-record/kubernetes/manifests/role.yaml");
     server.kubectl(&["create", "namespace", "jobs"]);
     server.kubectl(&["apply", "--namespace=jobs", "-f", role]);
     let token = server.kubectl(&["create", "token", "leasehold", "--namespace=jobs"]);

@@ -30,7 +30,7 @@ fn lines_of(page: &str) -> impl Iterator<Item = &str> {
 impl Cluster {
     #[track_caller]
     fn kubectl(&self, line: &str) -> String {
-        let line = line.replace(" backend-kubernetes/", " ../backend-kubernetes/");
+        let line = line.replace(" backend-record/kubernetes/", " ../backend-record/kubernetes/");
         let mut words: Vec<_> = line.split_whitespace().take_while(|word| *word != "#").collect();
         words.extend(matches!(words[0], "rollout" | "drain").then_some("--timeout=3m"));
         self.server.kubectl(&words)

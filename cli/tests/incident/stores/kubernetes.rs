@@ -10,7 +10,7 @@ use leasehold_testkit::proxy::Proxy;
 use crate::incident::expected::Limit;
 use crate::incident::server::{Kind, Server, Stated};
 
-const ROLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../backend-kubernetes/manifests/role.yaml");
+const ROLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../backend-record/kubernetes/manifests/role.yaml");
 
 pub(crate) struct Kubernetes {
     server: KubeServer,
