@@ -1,6 +1,6 @@
 //! What a quorum asks of a database whose tables were lost and made anew.
 
-use leasehold_core::quorum::Member;
+use leasehold_core::backend::Member;
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 
 use crate::backend::PostgresBackend;

@@ -59,7 +59,7 @@ impl Need {
     pub const ISOLATED: Need = Need::Fault(Fault::Isolated);
     /// [`leasehold_core::migrate::Movable`].
     pub const MOVABLE: Need = Need::Fault(Fault::Movable);
-    /// [`leasehold_core::quorum::Member`].
+    /// [`leasehold_core::backend::Member`].
     pub const MEMBER: Need = Need::Fault(Fault::Member);
     /// [`leasehold_core::AuditLog`].
     pub const AUDIT: Need = Need::Fault(Fault::Audit);

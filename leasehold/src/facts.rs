@@ -53,7 +53,7 @@ impl Registry {
             .into_iter()
             .chain(self.catalog().registered().flat_map(|store| store.diagnoses.iter().copied()))
             .chain(leasehold_core::migrate::DIAGNOSES.iter().copied())
-            .chain(leasehold_core::quorum::DIAGNOSES.iter().copied())
+            .chain(leasehold_quorum::DIAGNOSES.iter().copied())
             .collect()
     }
 }

@@ -116,11 +116,11 @@ pub use leasehold_core::{
     ErrorKind, FencePost, FinishedPeriod, Happening, Health, HoldMode, Holder, HolderInfo, HolderInfoError,
     HolderView, Holders, Inspection, InvalidLock, LeaseName, LeaseOver, LeaseState, Leases, LostCause,
     MemoryBackend, MigratingBackend, NameError, Notice, OtherHolder, PendingRevoke, PendingWrite, Period,
-    PeriodOffset, PeriodStatus, PeriodWarning, Permit, Plan, QuorumBackend, Released, RenewError,
-    RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError,
-    Schedule, Settings, SettingsError, Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire,
-    Wait, WaiterView, Watchdog, WatchdogError, WatchdogStats, WriteKind, deadline, events, invariants,
-    metrics, migrate, quorum, testing,
+    PeriodOffset, PeriodStatus, PeriodWarning, Permit, Plan, Released, RenewError, RevokeError,
+    RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError, Schedule, Settings,
+    SettingsError, Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire, Wait, WaiterView,
+    Watchdog, WatchdogError, WatchdogStats, WriteKind, deadline, events, invariants, metrics, migrate,
+    testing,
 };
 // Releases had these at the root. New items for backend authors are only in `backend`.
 #[doc(no_inline)]
@@ -154,6 +154,8 @@ pub use leasehold_mongodb as mongodb;
 pub use leasehold_mysql as mysql;
 #[cfg(feature = "postgres-no-provider")]
 pub use leasehold_postgres as postgres;
+pub use leasehold_quorum as quorum;
+pub use leasehold_quorum::QuorumBackend;
 #[cfg(feature = "redis-no-provider")]
 pub use leasehold_redis as redis;
 #[cfg(feature = "s3-no-provider")]

@@ -10,12 +10,12 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use leasehold_backend_common::Params;
-use leasehold_core::quorum::decide::majority;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Effect, ErrorKind, Facets, Inspection,
-    LeaseBackend, LeaseName, Profile, QuorumBackend, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter,
-    async_trait,
+    LeaseBackend, LeaseName, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
 };
+use leasehold_quorum::QuorumBackend;
+use leasehold_quorum::decide::majority;
 
 use crate::error::{ConnectError, refuse_unknown};
 use crate::{Registry, StoreUrl, UrlError};

@@ -2,12 +2,14 @@
 //!
 //! * **The contract.** Implement [`LeaseBackend`], and declare the store's guarantees in a [`Profile`]. [`Facets`] lists
 //!   the optional traits: [`LeaseAdmin`], [`FencedStore`], [`Observe`], [`Convert`], [`Examine`], [`AuditLog`], [`Sweep`], [`ListWaiters`],
-//!   [`Forgetful`], [`Movable`](crate::migrate::Movable) and [`Member`](crate::quorum::Member).
+//!   [`Forgetful`], [`Movable`] and [`Member`].
 //! * **Building blocks.** [`BackendContext`] has the clock, timeouts and the I/O runtime. [`Record`] implements the
 //!   rules for one name, and [`Blocking`] runs calls that block. [`PollWaiter`], [`Wakeups`] and [`WaitQueue`]
 //!   implement waiting.
 //! * **Readers and permits** are optional. [`Mode::admit`] decides their order, [`ReaderList`] has the rules for readers,
 //!   and [`Semaphore`] the names of permits.
+//! * **A store that wraps others** keeps its own metadata in [notes](crate::HolderInfo::with_note), lists the writes that outlast
+//!   their caller in [`PendingWrites`], and cleans up its parts with [`remove_free_names`].
 
 pub use async_trait::async_trait;
 
@@ -23,6 +25,8 @@ pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
 pub use crate::contract::incarnation::{Forgetful, Incarnation, LatestIncarnation, Promotion, Replication};
 pub use crate::contract::last_grants::{LastGrant, LastGrants};
+pub use crate::contract::member::{Member, Restart};
+pub use crate::contract::movable::{Movable, NameStream};
 pub use crate::contract::observe::{Observe, Watcher};
 #[doc(hidden)]
 pub use crate::contract::pause::PauseRivals;
@@ -35,10 +39,13 @@ pub use crate::contract::request::{
 };
 pub use crate::contract::sweep::{StoreClock, Sweep, SweepPage, SweepRequest, SweepScope};
 pub use crate::contract::waiters::ListWaiters;
+pub use crate::kit::absence::Absence;
+pub use crate::kit::backoff::Backoff;
 pub use crate::kit::blocking::Blocking;
 #[doc(hidden)]
 pub use crate::kit::call_context::Priority;
 pub use crate::kit::context::BackendContext;
+pub use crate::kit::fence::{FencedWrite, high_water_mark};
 pub use crate::kit::reader_list::ReaderList;
 pub use crate::kit::record::{NoRecord, Record, Write};
 #[doc(hidden)]
@@ -50,6 +57,8 @@ pub use crate::kit::timers::Sleep;
 pub use crate::kit::wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
 pub use crate::kit::waiter::PollWaiter;
 pub use crate::kit::wakeups::{Wakeup, Wakeups};
+pub use crate::stores::sweep::remove_free_names;
 pub use crate::types::clock::{Alarm, Clock, ManualClock, SystemClock};
-pub use crate::types::owner::OwnerId;
+pub use crate::types::owner::{OwnerId, unique_u64};
+pub use crate::types::pending::{PendingWrites, Ticket as WriteTicket};
 pub use crate::types::time::BootTime;

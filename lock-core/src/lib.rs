@@ -132,7 +132,6 @@ pub use recipes::steps::{StepError, StepLog, Steps};
 pub use recipes::supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Supervisor};
 pub use stores::memory::MemoryBackend;
 pub use stores::migrate::{self, MigratingBackend};
-pub use stores::quorum::{self, QuorumBackend};
 pub use tokio_util::sync::CancellationToken;
 pub use types::error::{BackendError, Effect, ErrorKind};
 #[doc(hidden)]

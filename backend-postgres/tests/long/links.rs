@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::quorum::Member;
+use leasehold_core::backend::Member;
 use leasehold_core::{
     Effect, ErrorKind, LeaseAdmin, LeaseBackend, LeaseClient, ReleaseRequest, Released, RenewAnswer,
     Settings, TryAcquire,

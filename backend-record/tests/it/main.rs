@@ -25,8 +25,9 @@ use std::time::Duration;
 
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Clock, Effect, ErrorKind, Grant, LeaseBackend, LeaseName,
-    ManualClock, OwnerId, Page, QuorumBackend, ReleaseRequest, Token, Watchdog,
+    ManualClock, OwnerId, Page, ReleaseRequest, Token, Watchdog,
 };
+use leasehold_quorum::QuorumBackend;
 use leasehold_record::RecordBackend;
 use support::{Contents, Memory};
 

@@ -3,7 +3,7 @@
 //! One key names the server process that the quorum has admitted, by its `run_id`. A snapshot brings that key back with the
 //! `run_id` of an earlier process.
 
-use leasehold_core::quorum::{Member, Restart};
+use leasehold_core::backend::{Member, Restart};
 use leasehold_core::{BackendError, LeaseName, Token, async_trait};
 use redis::Value;
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    ErrorKind, LeaseAdmin as _, LeaseBackend as _, LeaseClient, LostCause, Page, QuorumBackend, RenewAnswer,
-    Token, Watchdog,
+    ErrorKind, LeaseAdmin as _, LeaseBackend as _, LeaseClient, LostCause, Page, RenewAnswer, Token, Watchdog,
 };
+use leasehold_quorum::QuorumBackend;
 use leasehold_redis::{Address, RedisBackend, RedisConfig, Secret};
 use leasehold_testkit::WallClock;
 use leasehold_testkit::redis::{RedisCluster, RedisOptions, RedisServer};

@@ -1,7 +1,7 @@
 //! What a migration asks of a file.
 
+use leasehold_core::backend::Member as _;
 use leasehold_core::migrate::{Movable, NameStream, paged_names};
-use leasehold_core::quorum::Member as _;
 use leasehold_core::{BackendError, Page, Token, async_trait};
 use sqlx::Row as _;
 

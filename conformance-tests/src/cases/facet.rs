@@ -1,6 +1,6 @@
 //! The small facets: membership of a quorum, the audit log, and the checks of `doctor`.
 
-use leasehold_core::quorum::Member;
+use leasehold_core::backend::Member;
 use leasehold_core::{LeaseBackend, Released, Token};
 
 use super::movable::first_of;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
+use leasehold_core::backend::{Member, Restart};
 use leasehold_core::migrate::{Movable, NameStream};
-use leasehold_core::quorum::{Member, Restart};
 use leasehold_core::{
     AcquireRequest, AuditLog, BackendError, Claim, Convert, Effect, ErrorKind, Examine, Facets, Fenced,
     FencedStore, FencedValue, Finding, ForceRelease, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseName,

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
-use leasehold_core::{
-    BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, QuorumBackend, async_trait,
-};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, async_trait};
+use leasehold_quorum::QuorumBackend;
 use tokio::sync::Mutex;
 
 use crate::faults::{Breakable, Faults};

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use leasehold_conformance::fixtures::until;
 use leasehold_conformance::{Fate, Faulty, Op};
+use leasehold_core::backend::Member;
 use leasehold_core::migrate::Movable;
-use leasehold_core::quorum::Member;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Clock, Effect, ErrorKind, Facets, Fenced,
     FencedStore, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, ManualClock,
-    MemoryBackend, OwnerId, Profile, QuorumBackend, ReleaseRequest, Released, RenewAnswer, Renewal, Settings,
-    Token, TokenSource, Wait, Waiter, Watchdog, async_trait,
+    MemoryBackend, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token,
+    TokenSource, Wait, Waiter, Watchdog, async_trait,
 };
+use leasehold_quorum::QuorumBackend;
 
 const TTL: Duration = Duration::from_secs(30);
 /// The longest that anybody may ask for.

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use leasehold_conformance::{Fate, Faulty, Op};
 use leasehold_core::{
-    AcquireRequest, Attempt, Claim, Clock, LeaseBackend, ManualClock, MemoryBackend, OwnerId, QuorumBackend,
-    RenewAnswer, Renewal, Watchdog,
+    AcquireRequest, Attempt, Claim, Clock, LeaseBackend, ManualClock, MemoryBackend, OwnerId, RenewAnswer,
+    Renewal, Watchdog,
 };
+use leasehold_quorum::QuorumBackend;
 
 /// The node that is out and the first to refuse decide a call, but one node alone cannot name the holder or a loss.
 #[tokio::test]

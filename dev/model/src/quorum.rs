@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use leasehold_core::quorum::decide::{Choice, Kept, Told, Vote, choose, kept, remembers, seed};
 use leasehold_core::{BootTime, Token};
+use leasehold_quorum::decide::{Choice, Kept, Told, Vote, choose, kept, remembers, seed};
 use stateright::{Model, Property};
 
 use crate::walk;

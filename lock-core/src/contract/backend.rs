@@ -244,8 +244,7 @@ pub struct Facets<'a> {
     pub concurrent_calls: Option<usize>,
     /// For a migration, the store that clients currently rely on. For inspection only.
     pub serving: Option<&'a dyn LeaseBackend>,
-    /// The list of a backend that has pending writes of its own. Its clients put theirs on it too.
-    #[doc(hidden)]
+    /// The list of a backend that has pending writes of its own. Its clients put theirs on it too, so that their exit waits for both.
     pub pending: Option<&'a std::sync::Arc<crate::types::pending::PendingWrites>>,
     /// Takes the place of `forgetful` in a client's backend.
     #[doc(hidden)]
@@ -592,7 +591,11 @@ pub enum Fenced {
 }
 
 impl Fenced {
-    pub(crate) fn accepted(self) -> Result<(), Stale> {
+    /// This outcome as a `Result`.
+    ///
+    /// # Errors
+    /// [`Stale`] if the token was refused.
+    pub fn accepted(self) -> Result<(), Stale> {
         match self {
             Fenced::Accepted => Ok(()),
             Fenced::Stale(stale) => Err(stale),

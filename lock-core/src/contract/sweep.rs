@@ -48,7 +48,6 @@ pub trait Sweep: Debug + Send + Sync {
     }
 
     /// What clients do with this facet.
-    #[doc(hidden)]
     fn scope(&self) -> SweepScope {
         SweepScope::Server
     }
@@ -99,13 +98,14 @@ pub enum StoreClock {
 }
 
 /// The kinds of store that the clean-up treats differently.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum SweepScope {
+    /// Clients remove all that garbage collection does, and share their position in the store.
     Server,
     /// It grants so fast that free names cannot wait for the timer.
     LocalFile,
-    /// A quorum or a migration: only free names go, and the position is not stored.
+    /// It wraps other stores, as a quorum does: only free names go, and the position is not stored.
     Composite,
     /// Other programs own records in it: free names stay, the position is not stored, and no client steps at its exit.
     Guest,

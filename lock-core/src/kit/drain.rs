@@ -42,8 +42,8 @@ impl Entry {
 }
 
 impl PendingWrites {
-    /// Gives a quorum's slow nodes their moment, unless the client's exit has done so.
-    pub(crate) async fn await_replicas(&self, context: &BackendContext) {
+    /// Waits up to 300 ms for the [writes to replicas](PendingWrites::add_replica), unless the client's exit has done so.
+    pub async fn await_replicas(&self, context: &BackendContext) {
         let began = context.now();
         let until = |entry: &Entry| match entry.kind {
             WriteKind::Replica => entry.moment_ends(began),

@@ -64,14 +64,17 @@ pub(crate) fn recovering(backend: &'static str, error: &crate::BackendError) {
     warn!(target: CLIENT, backend, %error, remaining_ms, "recovery delay");
 }
 
-pub(crate) fn forgot(backend: &'static str, node: usize, out: Duration) {
+/// Reports that a quorum's `node`, counted from 1, stays in quarantine for `out`.
+pub fn forgot(backend: &'static str, node: usize, out: Duration) {
     warn!(target: QUORUM, backend, node, out_ms = ms(out), "node has lost its data");
 }
 
-pub(crate) fn even_quorum(backend: &'static str, nodes: usize) {
+/// Reports that a quorum has an even number of `nodes`.
+pub fn even_quorum(backend: &'static str, nodes: usize) {
     warn!(target: QUORUM, backend, nodes, "an even number of nodes tolerates no more failures than one fewer");
 }
 
-pub(crate) fn votes_again(backend: &'static str, node: usize) {
+/// Reports that a quorum's `node`, counted from 1, has left its quarantine.
+pub fn votes_again(backend: &'static str, node: usize) {
     info!(target: QUORUM, backend, node, "node votes again");
 }

@@ -54,16 +54,19 @@ impl fmt::Debug for FencePost {
 }
 
 /// One of the three writes of a [`FencedStore`].
-#[derive(Clone, Copy)]
-pub(crate) enum FencedWrite<'a> {
+#[derive(Clone, Copy, Debug)]
+pub enum FencedWrite<'a> {
+    /// [`FencedStore::advance`].
     Advance,
+    /// [`FencedStore::put`], with the key and the value.
     Put(&'a str, &'a [u8]),
+    /// [`FencedStore::purge`].
     Purge,
 }
 
 impl FencedWrite<'_> {
     /// Changes the values of a name whose mark has accepted `token`.
-    pub(crate) fn apply(self, values: &mut BTreeMap<String, FencedValue>, token: Token) {
+    pub fn apply(self, values: &mut BTreeMap<String, FencedValue>, token: Token) {
         match self {
             FencedWrite::Advance => {}
             FencedWrite::Put(key, value) => {
@@ -88,10 +91,7 @@ impl FencedWrite<'_> {
 }
 
 /// The highest token that `store` has seen under `name`: the smallest one is refused with it.
-pub(crate) async fn high_water_mark(
-    store: &dyn FencedStore,
-    name: &LeaseName,
-) -> Result<Token, BackendError> {
+pub async fn high_water_mark(store: &dyn FencedStore, name: &LeaseName) -> Result<Token, BackendError> {
     let refused = store.advance(name, Token::FIRST).await?.accepted().err();
     Ok(refused.map_or(Token::FIRST, |stale| stale.highest))
 }

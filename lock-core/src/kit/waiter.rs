@@ -31,7 +31,7 @@ impl PollWaiter {
     }
 
     /// A waiter whose pauses are cut off at `pause_max`.
-    pub(crate) fn at_most(pause_max: Duration, context: BackendContext) -> Self {
+    pub fn at_most(pause_max: Duration, context: BackendContext) -> Self {
         PollWaiter { context, pause: Self::PAUSE_MIN, pause_max, jitter: Jitter::seeded() }
     }
 

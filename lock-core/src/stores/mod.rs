@@ -1,6 +1,5 @@
-//! Backends that need no store client: memory, and the migration and quorum wrappers.
+//! Backends that need no store client: memory, and the migration wrapper.
 
 pub(crate) mod memory;
 pub mod migrate;
-pub mod quorum;
-mod sweep;
+pub(crate) mod sweep;

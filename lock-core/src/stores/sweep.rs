@@ -3,8 +3,15 @@
 use crate::contract::sweep::{SweepPage, SweepRequest};
 use crate::{BackendError, LeaseBackend};
 
-/// One page of the free names of `parts`, which take turns. A cursor is a part's index and that part's own cursor.
-pub(super) async fn remove_free_names(
+/// [`Sweep::remove_free_names`](crate::backend::Sweep::remove_free_names) for a store that wraps `parts`: one page of one
+/// part, in turns. A cursor is a part's index and that part's own cursor.
+///
+/// # Errors
+/// None so far: a part that fails is skipped.
+///
+/// # Cancel safety
+/// If the future is dropped, some records may be gone. No lease is touched.
+pub async fn remove_free_names(
     parts: &[&dyn LeaseBackend],
     request: &SweepRequest,
 ) -> Result<SweepPage<u64>, BackendError> {

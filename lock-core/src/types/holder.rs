@@ -134,17 +134,17 @@ impl HolderInfo {
         HolderInfo::new(self.label(), self.meta().chain([(Self::DETACHED_KEY, millis.as_str())]))
     }
 
-    /// The same with a note of a combinator, which takes it away again with [`HolderInfo::take_note`]. Without room for it
-    /// the holder's own words stay as they are.
+    /// A copy with `note` in the metadata under `key`. A store that wraps others adds it to its requests, and removes it from
+    /// their responses with [`HolderInfo::take_note`]. If the note does not fit, the copy is unchanged.
     #[must_use]
-    pub(crate) fn with_note(&self, key: &str, note: String) -> Self {
+    pub fn with_note(&self, key: &str, note: String) -> Self {
         let meta = self.meta().map(|(key, value)| (key.to_owned(), value.to_owned()));
         let meta = meta.chain([(key.to_owned(), note)]);
         HolderInfo::new(self.label(), meta).unwrap_or_else(|_| self.clone())
     }
 
-    /// Takes away the note under `key`.
-    pub(crate) fn take_note(&mut self, key: &str) -> Option<String> {
+    /// Removes the [note](HolderInfo::with_note) under `key`, and returns it.
+    pub fn take_note(&mut self, key: &str) -> Option<String> {
         let note = self.meta().find(|(known, _)| *known == key).map(|(_, note)| note.to_owned())?;
         let rest: Vec<_> = self.meta().filter(|(known, _)| *known != key).collect();
         *self = HolderInfo::new(self.label(), rest).unwrap_or_default();

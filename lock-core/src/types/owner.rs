@@ -112,7 +112,8 @@ impl OwnerId {
     }
 }
 
-/// 64 bits from the source of owner IDs, for a value that must differ between processes. Public for the backends.
+/// 64 bits from the source of owner IDs, for a value that must differ between processes. Unlike a thread's
+/// generator, it does not repeat in a forked child.
 pub fn unique_u64() -> u64 {
     // The seeded draw adds no randomness, but the simulation's pinned seeds count on its step.
     u128::from_ne_bytes(OwnerId::random().0) as u64 ^ fastrand::u64(..)

@@ -109,7 +109,8 @@ struct Table {
     barriers: BTreeMap<Key, (usize, CancellationToken)>,
 }
 
-/// The list. It is public only as the type of a hidden facet.
+/// The writes that a client's exit waits for. A backend whose writes outlast their caller creates the list, and shares it with
+/// its clients through [`Facets::pending`](crate::backend::Facets::pending).
 #[derive(Debug, Default)]
 pub struct PendingWrites {
     table: Mutex<Table>,
@@ -123,6 +124,13 @@ pub struct PendingWrites {
 }
 
 impl PendingWrites {
+    /// Lists a [write to a replica](WriteKind::Replica) of `name` that begins `now`, until the ticket is dropped. The client
+    /// does not retry it.
+    #[must_use = "dropping the ticket removes the write from the list"]
+    pub fn add_replica(self: &Arc<Self>, name: &LeaseName, now: BootTime) -> Ticket {
+        self.add(WriteKind::Replica, name, now, now)
+    }
+
     pub(crate) fn add(
         self: &Arc<Self>,
         kind: WriteKind,

@@ -102,7 +102,7 @@ impl Token {
     }
 
     /// Whether this is the last token of its epoch. As a floor it seals a store: no grant can follow it.
-    pub(crate) const fn is_seal(self) -> bool {
+    pub const fn is_seal(self) -> bool {
         self.native() == Self::NATIVE_MAX
     }
 

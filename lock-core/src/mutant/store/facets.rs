@@ -4,9 +4,9 @@ use async_trait::async_trait;
 use futures_util::{StreamExt, stream};
 
 use super::Defective;
+use crate::contract::member::Member;
 use crate::migrate::{Movable, NameStream};
 use crate::mutant::{Mutant, is_planted};
-use crate::quorum::Member;
 use crate::{
     AuditLog, BackendError, Examine, Finding, LeaseAdmin, LeaseName, Page, Thoroughness, Token, Verification,
 };

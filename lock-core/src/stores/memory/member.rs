@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use super::MemoryBackend;
-use crate::quorum::Member;
+use crate::contract::member::Member;
 use crate::{BackendError, LeaseName, Token};
 
 #[async_trait]

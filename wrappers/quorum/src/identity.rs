@@ -11,36 +11,37 @@
 //!
 //! A node whose ids could not be read at connect time is checked before its first response counts.
 
-use std::sync::Mutex;
 use std::time::Duration;
 
-use super::fenced::values_of;
-use super::nodes::{NAME, Nodes};
-use super::view::reserved;
-use crate::types::sync::MutexExt;
-use crate::{BackendError, ErrorKind, LeaseBackend, OwnerId, Token};
+use leasehold_core::backend::{LeaseBackend, OwnerId};
+use leasehold_core::{BackendError, ErrorKind, Token};
+use parking_lot::Mutex;
+
+use crate::fenced::values_of;
+use crate::nodes::{Nodes, refusal};
+use crate::view::reserved;
 
 /// The ids are the keys of this name's fenced values.
 const IDS: &str = "ids";
 /// Enough to tell quorums apart, and short enough for a URL.
-pub(super) const PIN_DIGITS: usize = 16;
+pub(crate) const PIN_DIGITS: usize = 16;
 
 /// What all clients of a quorum have to agree on, as ids and messages write it. Nodes store this text: never reword it.
-pub(super) fn terms(nodes: usize, max_ttl: Duration) -> String {
+pub(crate) fn terms(nodes: usize, max_ttl: Duration) -> String {
     format!("{nodes} nodes and max_ttl={}ms", max_ttl.as_millis())
 }
 
-pub(super) fn new_id(terms: &str) -> String {
+pub(crate) fn new_id(terms: &str) -> String {
     format!("{}/{terms}", OwnerId::random().to_hex())
 }
 
 /// The part of an id that clients are pinned to.
-pub(super) fn pin(id: &str) -> &str {
+pub(crate) fn pin(id: &str) -> &str {
     id.get(..PIN_DIGITS).unwrap_or(id)
 }
 
 /// The id that most nodes have; the smallest of those.
-pub(super) fn commonest(ids: &[Vec<String>]) -> Option<&String> {
+pub(crate) fn commonest(ids: &[Vec<String>]) -> Option<&String> {
     ids.iter().flatten().min_by_key(|id| (ids.iter().filter(|of_node| !of_node.contains(id)).count(), *id))
 }
 
@@ -50,12 +51,12 @@ fn other_terms<'a>(ids: &'a [Vec<String>], ours: &str) -> Option<&'a str> {
     founded().next().filter(|_| founded().all(|terms| terms != ours))
 }
 
-pub(super) async fn read(store: &dyn LeaseBackend) -> Result<Vec<String>, BackendError> {
+pub(crate) async fn read(store: &dyn LeaseBackend) -> Result<Vec<String>, BackendError> {
     let Some(values) = values_of(store) else { return Ok(Vec::new()) };
     values.list(&reserved(IDS)?, "").await
 }
 
-pub(super) async fn write(store: &dyn LeaseBackend, id: &str) -> Result<(), BackendError> {
+pub(crate) async fn write(store: &dyn LeaseBackend, id: &str) -> Result<(), BackendError> {
     let Some(values) = values_of(store) else { return Ok(()) };
     values.put(&reserved(IDS)?, id, &[], Token::FIRST).await.map(drop)
 }
@@ -70,12 +71,12 @@ fn mismatch(ids: &[Vec<String>]) -> Option<(usize, usize)> {
 }
 
 /// The ids of each node, once they were read and accepted.
-pub(super) type CheckedIds = Mutex<Vec<Option<Vec<String>>>>;
+pub(crate) type CheckedIds = Mutex<Vec<Option<Vec<String>>>>;
 
 impl Nodes {
     /// Checks a member's ids, unless that was done.
-    pub(super) async fn refuse_stranger(&self, node: usize) -> Result<(), BackendError> {
-        if self.checked_ids.locked()[node].is_some() {
+    pub(crate) async fn refuse_stranger(&self, node: usize) -> Result<(), BackendError> {
+        if self.checked_ids.lock()[node].is_some() {
             return Ok(());
         }
         let ids = match read(&*self.stores[node]).await {
@@ -88,11 +89,11 @@ impl Nodes {
 
     /// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once. Refuses
     /// other terms than the founder's, too.
-    pub(super) fn accept_ids(
+    pub(crate) fn accept_ids(
         &self,
         read: impl Iterator<Item = (usize, Vec<String>)>,
     ) -> Result<(), BackendError> {
-        let mut checked = self.checked_ids.locked();
+        let mut checked = self.checked_ids.lock();
         let mut all = checked.clone();
         read.for_each(|(node, ids)| all[node] = Some(ids));
         let ids: Vec<Vec<String>> = all.iter().cloned().map(Option::unwrap_or_default).collect();
@@ -112,6 +113,6 @@ impl Nodes {
             return Ok(());
         };
         // why: the caller releases what the node has granted.
-        Err(BackendError::refusal(ErrorKind::ConfigInvalid, NAME, "connect", message))
+        Err(refusal(ErrorKind::ConfigInvalid, "connect", message))
     }
 }

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::ballot::Held;
-use super::decide::{Choice, Vote, choose, is_unsurpassed, majority};
-use super::movable::blocks_majority;
-use super::nodes::{Answers, DECIDING_AWAITED, NAME, Nodes, STRAGGLERS, is_free};
-use super::view;
-use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, Contention, Effect, ErrorKind, Grant, RenewAnswer,
-    Renewal, Token, TokenError,
-};
+use leasehold_core::backend::{AcquireRequest, Attempt, BootTime, Grant, RenewAnswer, Renewal};
+use leasehold_core::{BackendError, Contention, Effect, ErrorKind, Token, TokenError};
+
+use crate::ballot::Held;
+use crate::decide::{Choice, Vote, choose, is_unsurpassed, majority};
+use crate::movable::blocks_majority;
+use crate::nodes::{Answers, DECIDING_AWAITED, NAME, Nodes, STRAGGLERS, is_free};
+use crate::view;
 
 /// When a majority has issued tokens that do not agree, the others are awaited for this part of the time until then:
 /// all together agree without another round trip.
@@ -51,7 +50,7 @@ struct Election<'a> {
 
 impl Nodes {
     /// Asks all nodes for the name. What they have granted is given back when it is not enough.
-    pub(super) async fn elect(
+    pub(crate) async fn elect(
         self: &Arc<Self>,
         request: &AcquireRequest,
         held: &Held,
@@ -209,7 +208,8 @@ impl Election<'_> {
 
     /// The grant, if its time is not over: counted as long as a majority keeps the name.
     fn grant(&self, token: Token) -> Option<Grant> {
-        let grant = Grant { ttl: self.kept_by_majority()?, ..Grant::of(self.request, token) };
+        let mut grant = Grant::of(self.request, token);
+        grant.ttl = self.kept_by_majority()?;
         let until = self.nodes.until((grant.anchor, grant.ttl));
         if self.nodes.context.now() >= until {
             return None;

@@ -8,19 +8,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
-
-use super::decide::{Membership, majority, membership, remembers};
-use super::examine::{NODE_OUT, NOT_PINNED};
-use super::fenced::floor_of;
-use super::identity;
-use super::nodes::{MEMBER_EPOCH, NAME, Nodes, Said};
-use super::quarantine::{PATIENCE, Quarantine};
-use super::restart::Restarts;
-use super::view::RESERVED;
-use crate::{
-    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Claim, ErrorKind, Finding, LeaseBackend,
-    LeaseName, OwnerId, Page, Profile, ReleaseRequest, Token,
+use leasehold_core::backend::{
+    Absence, AcquireRequest, Attempt, BackendContext, Claim, Finding, LeaseBackend, OwnerId, Page, Profile,
+    ReleaseRequest,
 };
+use leasehold_core::{BackendError, ErrorKind, LeaseName, Token};
+
+use crate::decide::{Membership, majority, membership, remembers};
+use crate::examine::{NODE_OUT, NOT_PINNED};
+use crate::fenced::floor_of;
+use crate::identity;
+use crate::nodes::{MEMBER_EPOCH, Nodes, Said, refusal};
+use crate::quarantine::{PATIENCE, Quarantine};
+use crate::restart::Restarts;
+use crate::view::RESERVED;
 
 /// What a node is asked for when somebody joins. Several, so that those who join do not meet.
 const PROBED: [&str; 8] = [
@@ -43,14 +44,14 @@ enum Probe {
     Floor(Token),
 }
 
-pub(super) fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
+pub(crate) fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     // why: names of leases are not touched here.
-    BackendError::refusal(kind, NAME, "connect", message)
+    refusal(kind, "connect", message)
 }
 
 /// Asks the nodes who they are, and founds the quorum if nobody has and the client has no `pin`. Also returns which nodes do not
 /// vote.
-pub(super) async fn join(
+pub(crate) async fn join(
     stores: Vec<Arc<dyn LeaseBackend>>,
     pin: Option<&str>,
     context: BackendContext,

@@ -7,27 +7,26 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use leasehold_core::backend::{LeaseBackend, Movable, NameStream, async_trait};
+use leasehold_core::{BackendError, ErrorKind, Inspection, LeaseName, Token};
 
-use super::backend::QuorumBackend;
-use super::decide::majority;
-use super::nodes::{NAME, Nodes};
-use super::view::RESERVED;
-use crate::migrate::{Movable, NameStream};
-use crate::{BackendError, ErrorKind, Inspection, LeaseBackend, LeaseName, Token};
+use crate::backend::QuorumBackend;
+use crate::decide::majority;
+use crate::nodes::{Nodes, refusal};
+use crate::view::RESERVED;
 
-pub(super) fn shows_seal(seen: &Inspection) -> bool {
+pub(crate) fn shows_seal(seen: &Inspection) -> bool {
     seen.token_floor.is_some_and(Token::is_seal)
 }
 
 /// Whether every majority includes one of `count` nodes.
-pub(super) const fn blocks_majority(count: usize, nodes: usize) -> bool {
+pub(crate) const fn blocks_majority(count: usize, nodes: usize) -> bool {
     count > nodes - majority(nodes)
 }
 
 /// The names that have a mark on one node, without the quorum's own.
-pub(super) async fn names_on(store: &dyn LeaseBackend) -> Result<Vec<LeaseName>, BackendError> {
+pub(crate) async fn names_on(store: &dyn LeaseBackend) -> Result<Vec<LeaseName>, BackendError> {
     let Some(movable) = store.facets().movable else { return Ok(Vec::new()) };
     let mut names: Vec<LeaseName> = movable.fenced_names().try_collect().await?;
     names.retain(|name| !name.as_str().starts_with(RESERVED));
@@ -36,7 +35,7 @@ pub(super) async fn names_on(store: &dyn LeaseBackend) -> Result<Vec<LeaseName>,
 
 impl Nodes {
     /// Refuses responses that could miss a grant which got past a seal. `sealed` has an item for each node that responded.
-    pub(super) fn refuse_unclear_seal(
+    pub(crate) fn refuse_unclear_seal(
         &self,
         op: &'static str,
         sealed: impl Iterator<Item = bool>,
@@ -51,11 +50,11 @@ impl Nodes {
             "a migration has sealed {sealed} of the {nodes} nodes, and {silent} did not respond: retry, or run `leasehold migrate finish` again"
         );
         // why: the nodes were only read.
-        Err(BackendError::refusal(ErrorKind::Unavailable, NAME, op, message))
+        Err(refusal(ErrorKind::Unavailable, op, message))
     }
 
     /// Every committed register is on a majority, so the union over any majority has them all.
-    pub(super) async fn fenced_names(self: &Arc<Self>) -> Result<BTreeSet<LeaseName>, BackendError> {
+    pub(crate) async fn fenced_names(self: &Arc<Self>) -> Result<BTreeSet<LeaseName>, BackendError> {
         let said = self.ask_each(1, |nodes, node| async move {
             nodes.as_member(node, names_on(&*nodes.stores[node])).await
         });

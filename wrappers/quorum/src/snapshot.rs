@@ -6,27 +6,28 @@
 
 use std::collections::BTreeMap;
 
-use super::nodes::NAME;
-use crate::kit::fence::high_water_mark;
-use crate::{BackendError, ErrorKind, FENCED_VALUE_BYTES_MAX, FencedStore, FencedValue, LeaseName, Token};
+use leasehold_core::backend::{FENCED_VALUE_BYTES_MAX, FencedStore, FencedValue, high_water_mark};
+use leasehold_core::{BackendError, ErrorKind, LeaseName, Token};
+
+use crate::nodes::refusal;
 
 /// Largest encoded snapshot: every write transfers all of it.
-pub(super) const BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const BYTES_MAX: usize = 1024 * 1024;
 const FORMAT: u8 = 1;
 const HEAD: &str = "quorum/head";
 /// Leaves room in the head for the format, the bank and the number of further chunks.
 const CHUNK_BYTES: usize = FENCED_VALUE_BYTES_MAX - 3;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Snapshot {
+pub(crate) struct Snapshot {
     /// The highest token that was presented.
-    pub(super) mark: Option<Token>,
-    pub(super) values: BTreeMap<String, FencedValue>,
+    pub(crate) mark: Option<Token>,
+    pub(crate) values: BTreeMap<String, FencedValue>,
 }
 
 impl Snapshot {
     /// The mark, then token, key and value of each entry. Numbers and lengths are big-endian `u64`.
-    pub(super) fn encode(&self) -> Vec<u8> {
+    pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = self.mark.map_or(0, Token::get).to_be_bytes().to_vec();
         for (key, FencedValue { value, token }) in &self.values {
             bytes.extend(token.get().to_be_bytes());
@@ -61,7 +62,7 @@ impl Snapshot {
 }
 
 /// A snapshot and the round that wrote it; no round where nothing was written yet.
-pub(super) type Versioned = (Option<Token>, Snapshot);
+pub(crate) type Versioned = (Option<Token>, Snapshot);
 
 struct Head {
     round: Token,
@@ -71,9 +72,9 @@ struct Head {
 }
 
 /// One node's copy of a name's snapshot.
-pub(super) struct Replica<'a> {
-    pub(super) store: &'a dyn FencedStore,
-    pub(super) name: &'a LeaseName,
+pub(crate) struct Replica<'a> {
+    pub(crate) store: &'a dyn FencedStore,
+    pub(crate) name: &'a LeaseName,
 }
 
 fn chunk_key(bank: u8, index: u8) -> String {
@@ -82,16 +83,16 @@ fn chunk_key(bank: u8, index: u8) -> String {
 
 impl Replica<'_> {
     /// Makes the node refuse all earlier rounds.
-    pub(super) async fn promise(&self, round: Token) -> Result<(), BackendError> {
+    pub(crate) async fn promise(&self, round: Token) -> Result<(), BackendError> {
         self.store.advance(self.name, round).await?.accepted().map_err(|_| self.overtaken())
     }
 
     /// The latest round that the node has seen.
-    pub(super) async fn promised(&self) -> Result<Token, BackendError> {
+    pub(crate) async fn promised(&self) -> Result<Token, BackendError> {
         high_water_mark(self.store, self.name).await
     }
 
-    pub(super) async fn load(&self) -> Result<Versioned, BackendError> {
+    pub(crate) async fn load(&self) -> Result<Versioned, BackendError> {
         let Some(Head { round, bank, further, chunk: mut bytes }) = self.head().await? else {
             return Ok(Versioned::default());
         };
@@ -103,7 +104,7 @@ impl Replica<'_> {
     }
 
     /// Stores an encoded snapshot of at most [`BYTES_MAX`], unless the node has seen a later round.
-    pub(super) async fn save(&self, round: Token, bytes: &[u8]) -> Result<(), BackendError> {
+    pub(crate) async fn save(&self, round: Token, bytes: &[u8]) -> Result<(), BackendError> {
         let (first, rest) = bytes.split_at(bytes.len().min(CHUNK_BYTES));
         if !rest.is_empty() {
             // No earlier round may switch banks after the head was read.
@@ -123,7 +124,7 @@ impl Replica<'_> {
         Ok(())
     }
 
-    pub(super) async fn put(&self, key: &str, value: &[u8], round: Token) -> Result<(), BackendError> {
+    pub(crate) async fn put(&self, key: &str, value: &[u8], round: Token) -> Result<(), BackendError> {
         self.store.put(self.name, key, value, round).await?.accepted().map_err(|_| self.overtaken())
     }
 
@@ -143,6 +144,6 @@ impl Replica<'_> {
 
     fn error(&self, kind: ErrorKind, message: &str) -> BackendError {
         // why: the head was not replaced.
-        BackendError::refusal(kind, NAME, "fence", message).with_name(self.name)
+        refusal(kind, "fence", message).with_name(self.name)
     }
 }

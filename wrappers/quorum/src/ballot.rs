@@ -5,20 +5,22 @@
 //! goes on under another id.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::view::marked;
-use crate::types::sync::MutexExt;
-use crate::{BootTime, HolderInfo, OwnerId, Token};
+use leasehold_core::backend::{BootTime, OwnerId};
+use leasehold_core::{HolderInfo, Token};
+use parking_lot::Mutex;
+
+use crate::view::marked;
 
 /// What a node's client gave up may reach the node so much later.
 const GIVEN_UP: Duration = Duration::from_secs(60);
 
 /// One owner id at the nodes.
 #[derive(Debug)]
-pub(super) struct Ballot {
-    pub(super) owner: OwnerId,
+pub(crate) struct Ballot {
+    pub(crate) owner: OwnerId,
     state: Mutex<State>,
 }
 
@@ -53,18 +55,18 @@ impl Ballot {
     }
 
     /// Before a call; [`Ballot::answered`] after it.
-    pub(super) fn sent(&self) {
-        self.state.locked().under_way += 1;
+    pub(crate) fn sent(&self) {
+        self.state.lock().under_way += 1;
     }
 
-    pub(super) fn answered(&self) {
-        self.state.locked().under_way -= 1;
+    pub(crate) fn answered(&self) {
+        self.state.lock().under_way -= 1;
     }
 
     /// Before a call that starts a countdown of `ttl` at a node; [`Ballot::counted`] after it. How long the node keeps the
     /// name at least, whatever older call arrives there after this one.
-    pub(super) fn count(&self, node: usize, ttl: Duration, now: BootTime) -> Duration {
-        let countdowns = &mut self.state.locked().countdowns;
+    pub(crate) fn count(&self, node: usize, ttl: Duration, now: BootTime) -> Duration {
+        let countdowns = &mut self.state.lock().countdowns;
         countdowns.retain(|older| older.by.is_none_or(|by| now < by));
         let older = countdowns.iter().filter(|older| older.node == node).map(|older| older.ttl);
         let least = older.fold(ttl, Duration::min);
@@ -73,8 +75,8 @@ impl Ballot {
     }
 
     /// The call was answered, or was given up and may still arrive.
-    pub(super) fn counted(&self, node: usize, ttl: Duration, is_clear: bool, now: BootTime) {
-        let countdowns = &mut self.state.locked().countdowns;
+    pub(crate) fn counted(&self, node: usize, ttl: Duration, is_clear: bool, now: BootTime) {
+        let countdowns = &mut self.state.lock().countdowns;
         let this = |one: &Countdown| one.node == node && one.ttl == ttl && one.by.is_none();
         let Some(place) = countdowns.iter().position(this) else { return };
         countdowns.swap_remove(place);
@@ -86,68 +88,68 @@ impl Ballot {
     }
 
     /// Until when its holder may believe.
-    pub(super) fn until(&self) -> BootTime {
-        self.state.locked().until
+    pub(crate) fn until(&self) -> BootTime {
+        self.state.lock().until
     }
 
     /// The name was granted or renewed. Who has left believes nothing any more, and of another client's holder nobody here
     /// knows more than before.
-    pub(super) fn believe(&self, until: BootTime) {
-        let mut state = self.state.locked();
+    pub(crate) fn believe(&self, until: BootTime) {
+        let mut state = self.state.lock();
         if !state.is_over && state.until != BootTime::MAX {
             state.until = until;
         }
     }
 
     /// From now on whatever a node grants is given back.
-    pub(super) fn end(&self) {
-        self.state.locked().is_over = true;
+    pub(crate) fn end(&self) {
+        self.state.lock().is_over = true;
     }
 
     /// As [`Ballot::end`], by the holder, who believes no more. Whether there was anything to leave.
     fn leave(&self, now: BootTime) -> bool {
-        let mut state = self.state.locked();
+        let mut state = self.state.lock();
         state.until = now;
         !std::mem::replace(&mut state.is_over, true)
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.state.locked().is_over
+    pub(crate) fn is_over(&self) -> bool {
+        self.state.lock().is_over
     }
 
     /// Something may remain, or arrive later.
-    pub(super) fn unclear(&self) {
-        self.state.locked().is_unclear = true;
+    pub(crate) fn unclear(&self) {
+        self.state.lock().is_unclear = true;
     }
 
     /// A node granted the name when the time of the attempt was over, or may still do so.
-    pub(super) fn taken_late(&self) {
-        self.state.locked().taken_late = true;
+    pub(crate) fn taken_late(&self) {
+        self.state.lock().taken_late = true;
     }
 
     /// Whether the nodes that hold the name now have done so since before the deadline: nobody else can have been
     /// granted it meanwhile.
-    pub(super) fn is_unbroken(&self, now: BootTime) -> bool {
-        let state = self.state.locked();
+    pub(crate) fn is_unbroken(&self, now: BootTime) -> bool {
+        let state = self.state.lock();
         now < state.until || (!state.taken_late && state.under_way == 0)
     }
 
     /// What this node keeps is no vote, until it is gone.
-    pub(super) fn dismiss(&self, node: usize) {
-        self.state.locked().dismissed.push(node);
+    pub(crate) fn dismiss(&self, node: usize) {
+        self.state.lock().dismissed.push(node);
     }
 
-    pub(super) fn gone(&self, node: usize) {
-        self.state.locked().dismissed.retain(|one| *one != node);
+    pub(crate) fn gone(&self, node: usize) {
+        self.state.lock().dismissed.retain(|one| *one != node);
     }
 
-    pub(super) fn counts(&self, node: usize) -> bool {
-        !self.state.locked().dismissed.contains(&node)
+    pub(crate) fn counts(&self, node: usize) -> bool {
+        !self.state.lock().dismissed.contains(&node)
     }
 
     /// Before a free node is taken again; no when that is under way. [`Ballot::repaired`] after it.
-    pub(super) fn repair(&self, node: usize) -> bool {
-        let mut state = self.state.locked();
+    pub(crate) fn repair(&self, node: usize) -> bool {
+        let mut state = self.state.lock();
         if state.is_over || state.repairing.contains(&node) || state.dismissed.contains(&node) {
             return false;
         }
@@ -155,24 +157,24 @@ impl Ballot {
         true
     }
 
-    pub(super) fn repaired(&self, node: usize) {
-        self.state.locked().repairing.retain(|one| *one != node);
+    pub(crate) fn repaired(&self, node: usize) {
+        self.state.lock().repairing.retain(|one| *one != node);
     }
 
     /// Nothing of this id is left anywhere.
     fn is_settled(&self) -> bool {
-        let state = self.state.locked();
+        let state = self.state.lock();
         state.is_over && state.under_way == 0 && !state.is_unclear
     }
 }
 
 /// What is known of a holder.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
-    pub(super) ballot: Arc<Ballot>,
-    pub(super) info: HolderInfo,
+pub(crate) struct Held {
+    pub(crate) ballot: Arc<Ballot>,
+    pub(crate) info: HolderInfo,
     /// The token that it was granted; none before that.
-    pub(super) token: Option<Token>,
+    pub(crate) token: Option<Token>,
 }
 
 /// Entries are looked through once there are so many, and again when they have doubled.
@@ -182,7 +184,7 @@ const REMEMBERED: Duration = Duration::from_secs(3600);
 
 /// The holders of this client, by the owner ids that they were given.
 #[derive(Debug, Default)]
-pub(super) struct Desk(Mutex<Entries>);
+pub(crate) struct Desk(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
@@ -205,8 +207,8 @@ impl Entries {
 
 impl Desk {
     /// The ballot that an attempt of this owner goes on with, or begins.
-    pub(super) fn ask(&self, owner: OwnerId, info: &HolderInfo, now: BootTime) -> Held {
-        let mut entries = self.0.locked();
+    pub(crate) fn ask(&self, owner: OwnerId, info: &HolderInfo, now: BootTime) -> Held {
+        let mut entries = self.0.lock();
         let used = match entries.by_owner.get(&owner) {
             Some(held) if !held.ballot.is_over() => return held.clone(),
             Some(held) if held.ballot.owner == owner && held.ballot.is_settled() => owner,
@@ -220,18 +222,18 @@ impl Desk {
 
     /// What is known of this owner. Another client's has the id that it shows, and nobody here knows until when it
     /// believes.
-    pub(super) fn find(&self, owner: OwnerId) -> Held {
+    pub(crate) fn find(&self, owner: OwnerId) -> Held {
         let unknown =
             || Held { ballot: Ballot::new(owner, BootTime::MAX), info: HolderInfo::default(), token: None };
-        self.0.locked().by_owner.get(&owner).cloned().unwrap_or_else(unknown)
+        self.0.lock().by_owner.get(&owner).cloned().unwrap_or_else(unknown)
     }
 
     /// As [`Desk::find`], for a release: its id is remembered until everything was answered. With a no this client knows of
     /// nothing to end: it was refused, or released before.
-    pub(super) fn leave(&self, owner: OwnerId, now: BootTime) -> (Held, bool) {
+    pub(crate) fn leave(&self, owner: OwnerId, now: BootTime) -> (Held, bool) {
         let held = self.find(owner);
         let is_first = held.ballot.leave(now);
-        let mut entries = self.0.locked();
+        let mut entries = self.0.lock();
         if !entries.by_owner.contains_key(&owner) {
             entries.insert(owner, held.clone(), now);
         }
@@ -239,8 +241,8 @@ impl Desk {
     }
 
     /// Remembers what a holder was granted, unless it goes on under another id already.
-    pub(super) fn granted(&self, owner: OwnerId, ballot: &Arc<Ballot>, token: Token) {
-        let mut entries = self.0.locked();
+    pub(crate) fn granted(&self, owner: OwnerId, ballot: &Arc<Ballot>, token: Token) {
+        let mut entries = self.0.lock();
         if let Some(held) = entries.by_owner.get_mut(&owner).filter(|h| Arc::ptr_eq(&h.ballot, ballot)) {
             held.token = Some(token);
         }
@@ -284,7 +286,7 @@ mod tests {
             desk.ask(OwnerId::random(), &HolderInfo::default(), now).ballot.end();
             desk.leave(OwnerId::random(), now);
         }
-        assert!(desk.0.locked().by_owner.len() <= 2 * SWEEP_MIN);
+        assert!(desk.0.lock().by_owner.len() <= 2 * SWEEP_MIN);
     }
 
     #[test]

@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::{Either, join, select};
+use leasehold_core::backend::{
+    AcquireRequest, Attempt, Facets, Fenced, FencedStore, FencedValue, LeaseBackend, ManualClock, OwnerId,
+    Profile, ReleaseRequest, RenewAnswer, Renewal, Waiter, async_trait,
+};
+use leasehold_core::{
+    BackendError, Effect, ErrorKind, Inspection, LeaseName, MemoryBackend, Released, Token, Watchdog,
+};
 use tokio::sync::Mutex;
 
-use super::QuorumBackend;
-use super::snapshot::Replica;
-use crate::stores::memory::MemoryBackend;
-use crate::{
-    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
-    Inspection, LeaseBackend, LeaseName, ManualClock, OwnerId, Profile, ReleaseRequest, Released,
-    RenewAnswer, Renewal, Token, Waiter, Watchdog,
-};
+use crate::QuorumBackend;
+use crate::snapshot::Replica;
 
 const MAX_TTL: Duration = Duration::from_secs(60);
 
@@ -59,7 +59,9 @@ impl LeaseBackend for Node {
         self.store.waiter(request).await
     }
     fn facets(&self) -> Facets<'_> {
-        Facets { fenced: Some(self), ..self.store.facets() }
+        let mut facets = self.store.facets();
+        facets.fenced = Some(self);
+        facets
     }
     async fn close(&self) {}
 }

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use crate::{BootTime, Token};
+use leasehold_core::Token;
+use leasehold_core::backend::BootTime;
 
 /// A countdown, as (anchor, length).
 pub type Countdown = (BootTime, Duration);

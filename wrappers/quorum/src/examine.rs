@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use leasehold_core::BackendError;
+use leasehold_core::backend::{Diagnosis, Examine, Finding, Severity, async_trait};
 
-use super::backend::QuorumBackend;
-use super::nodes::Nodes;
-use crate::{BackendError, Diagnosis, Examine, Finding, Severity};
+use crate::backend::QuorumBackend;
+use crate::nodes::Nodes;
 
-pub(super) static NODE_OUT: Diagnosis = Diagnosis::new(
+pub(crate) static NODE_OUT: Diagnosis = Diagnosis::new(
     "LH601",
     Severity::Warning,
     "A node of the quorum does not vote. Leases work, and the quorum tolerates one failure fewer.",
@@ -21,7 +21,7 @@ static EVEN: Diagnosis = Diagnosis::new(
     "Use three or five nodes.",
 );
 
-pub(super) static NOT_PINNED: Diagnosis = Diagnosis::new(
+pub(crate) static NOT_PINNED: Diagnosis = Diagnosis::new(
     "LH603",
     Severity::Note,
     "The URL does not pin the quorum's identity. After a typo, or when all nodes restart empty, a client founds a second quorum.",
@@ -50,7 +50,7 @@ fn merged(of_nodes: Vec<(usize, Finding)>) -> impl Iterator<Item = Finding> {
 
 impl Nodes {
     /// A client connects to every node, so the fullest one counts.
-    pub(super) async fn free_connections(self: &Arc<Self>) -> Option<u64> {
+    pub(crate) async fn free_connections(self: &Arc<Self>) -> Option<u64> {
         let ask = |nodes: Arc<Nodes>, node: usize| async move {
             match nodes.stores[node].facets().examine {
                 Some(examine) => examine.free_connections().await,

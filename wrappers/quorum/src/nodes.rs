@@ -8,60 +8,65 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
+use leasehold_core::backend::{
+    AcquireRequest, Attempt, BackendContext, BootTime, Claim, LeaseBackend, PendingWrites, ReleaseRequest,
+    RenewAnswer, Renewal, WriteTicket,
+};
+use leasehold_core::{BackendError, Effect, ErrorKind, Inspection, LeaseName, Released, Token, deadline};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-use super::ballot::Ballot;
-use super::decide::{Countdown, majority, remembers};
-use super::identity::CheckedIds;
-use super::quarantine::Quarantine;
-use super::restart::Restarts;
-use super::{movable, view};
-use crate::types::pending::{PendingWrites, Ticket};
-use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, BootTime, Claim, Effect, ErrorKind, Inspection,
-    LeaseBackend, LeaseName, ReleaseRequest, Released, RenewAnswer, Renewal, Token, WriteKind, deadline,
-};
+use crate::ballot::Ballot;
+use crate::decide::{Countdown, majority, remembers};
+use crate::identity::CheckedIds;
+use crate::quarantine::Quarantine;
+use crate::restart::Restarts;
+use crate::{movable, view};
 
 /// Where it is worth to know what all say, those who are late are awaited so long after a majority, or as long as that
 /// took.
-pub(super) const STRAGGLERS: Duration = Duration::from_millis(1);
+pub(crate) const STRAGGLERS: Duration = Duration::from_millis(1);
 
 /// Nodes that alone can decide a question are awaited at least so long: a busy node is not taken for a dead one.
-pub(super) const DECIDING_AWAITED: Duration = Duration::from_millis(250);
+pub(crate) const DECIDING_AWAITED: Duration = Duration::from_millis(250);
 
-pub(super) const NAME: &str = "quorum";
+pub(crate) const NAME: &str = "quorum";
 
 /// The epoch into which founding raises the nodes. A node that has only missed a later raise has lost nothing, and votes.
-pub(super) const MEMBER_EPOCH: u64 = 1;
+pub(crate) const MEMBER_EPOCH: u64 = 1;
+
+/// An error with [`Effect::None`]. Explain in a comment why no node can have changed.
+pub(crate) fn refusal(kind: ErrorKind, op: &'static str, message: impl Into<String>) -> BackendError {
+    BackendError::new(kind, Effect::None, NAME, op, message)
+}
 
 /// The stores that vote.
 #[derive(Debug)]
-pub(super) struct Nodes {
-    pub(super) stores: Vec<Arc<dyn LeaseBackend>>,
-    pub(super) context: BackendContext,
+pub(crate) struct Nodes {
+    pub(crate) stores: Vec<Arc<dyn LeaseBackend>>,
+    pub(crate) context: BackendContext,
     /// Of the store that is least exact.
-    pub(super) margin: Duration,
-    pub(super) quarantine: Quarantine,
-    pub(super) restarts: Restarts,
-    pub(super) checked_ids: CheckedIds,
+    pub(crate) margin: Duration,
+    pub(crate) quarantine: Quarantine,
+    pub(crate) restarts: Restarts,
+    pub(crate) checked_ids: CheckedIds,
     /// Lists each readmission and each write of fenced values to a node, beside the client's own writes.
-    pub(super) pending: Arc<PendingWrites>,
+    pub(crate) pending: Arc<PendingWrites>,
 }
 
 /// Answers in the order in which they come, with the node's place.
-pub(super) struct Answers<T> {
+pub(crate) struct Answers<T> {
     received: UnboundedReceiver<(usize, T)>,
     context: BackendContext,
 }
 
 impl<T> Answers<T> {
-    pub(super) fn new(context: &BackendContext) -> (UnboundedSender<(usize, T)>, Self) {
+    pub(crate) fn new(context: &BackendContext) -> (UnboundedSender<(usize, T)>, Self) {
         let (send, received) = unbounded_channel();
         (send, Answers { received, context: context.clone() })
     }
 
     /// The next answer; none when `until` comes first, or nobody is left to answer.
-    pub(super) async fn next_by(&mut self, until: BootTime) -> Option<(usize, T)> {
+    pub(crate) async fn next_by(&mut self, until: BootTime) -> Option<(usize, T)> {
         if let Some(answer) = self.ready() {
             return Some(answer);
         }
@@ -73,24 +78,23 @@ impl<T> Answers<T> {
     }
 
     /// What has come already.
-    pub(super) fn ready(&mut self) -> Option<(usize, T)> {
+    pub(crate) fn ready(&mut self) -> Option<(usize, T)> {
         self.received.try_recv().ok()
     }
 }
 
 /// What all nodes have said to one question; none where one has not answered yet.
-pub(super) type Said<T> = Vec<Option<Result<T, BackendError>>>;
+pub(crate) type Said<T> = Vec<Option<Result<T, BackendError>>>;
 
 impl Nodes {
     /// Lists a write that may outlast its caller. All clients may be short-lived, so their exit gives it a moment.
-    pub(super) fn replica_write(&self, name: &LeaseName) -> Ticket {
-        let now = self.context.now();
-        self.pending.add(WriteKind::Replica, name, now, now)
+    pub(crate) fn replica_write(&self, name: &LeaseName) -> WriteTicket {
+        self.pending.add_replica(name, self.context.now())
     }
 
     /// Asks every node, and waits for a majority of answers that are no errors; then for the others, as long as
     /// `stragglers` of the time until then.
-    pub(super) async fn ask_all<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
+    pub(crate) async fn ask_all<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
     where
         T: Send + 'static,
         F: Fn(Arc<dyn LeaseBackend>) -> A + Send + Sync,
@@ -100,7 +104,7 @@ impl Nodes {
     }
 
     /// As [`Nodes::ask_all`], with each node's place.
-    pub(super) async fn ask_each<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
+    pub(crate) async fn ask_each<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
     where
         T: Send + 'static,
         F: Fn(Arc<Self>, usize) -> A + Send + Sync,
@@ -110,7 +114,7 @@ impl Nodes {
     }
 
     /// What the nodes have of a name. Slow ones are awaited where the holder's token depends on them.
-    pub(super) async fn inspect(self: &Arc<Self>, name: &LeaseName) -> Said<Inspection> {
+    pub(crate) async fn inspect(self: &Arc<Self>, name: &LeaseName) -> Said<Inspection> {
         let inspect = |nodes: Arc<Self>, node: usize| {
             let name = name.clone();
             async move {
@@ -128,7 +132,7 @@ impl Nodes {
     }
 
     /// As [`Nodes::ask_each`], and up to [`DECIDING_AWAITED`] longer while the answers are ambiguous.
-    pub(super) async fn ask_until<T, F, A>(
+    pub(crate) async fn ask_until<T, F, A>(
         self: &Arc<Self>,
         stragglers: u32,
         call: F,
@@ -164,7 +168,7 @@ impl Nodes {
     }
 
     /// The answers, or one error when a majority has none.
-    pub(super) fn of_majority<T>(
+    pub(crate) fn of_majority<T>(
         &self,
         op: &'static str,
         name: Option<&LeaseName>,
@@ -187,14 +191,14 @@ impl Nodes {
     }
 
     /// As [`Nodes::of_majority`], for a call that changes nothing.
-    pub(super) fn of_readers<T>(&self, op: &'static str, said: Said<T>) -> Result<Vec<T>, BackendError> {
+    pub(crate) fn of_readers<T>(&self, op: &'static str, said: Said<T>) -> Result<Vec<T>, BackendError> {
         // why: the nodes were only read.
-        let unchanged = |e: BackendError| BackendError::refusal(e.kind(), NAME, op, e.message());
+        let unchanged = |e: BackendError| refusal(e.kind(), op, e.message());
         self.of_majority(op, None, said).map_err(unchanged)
     }
 
     /// The error of a call that fewer nodes than a majority have answered. It has no effect if none of theirs has.
-    pub(super) fn no_majority(
+    pub(crate) fn no_majority(
         &self,
         op: &'static str,
         name: Option<&LeaseName>,
@@ -227,7 +231,7 @@ impl Nodes {
     }
 
     /// Refuses the grant of a node that has lost its data: it has forgotten who holds what.
-    pub(super) fn refuse_forgetful(&self, token: Token) -> Result<(), BackendError> {
+    pub(crate) fn refuse_forgetful(&self, token: Token) -> Result<(), BackendError> {
         if remembers(token, MEMBER_EPOCH) {
             return Ok(());
         }
@@ -236,11 +240,11 @@ impl Nodes {
             self.quarantine.max_ttl
         );
         // why: whoever is refused gives the grant back.
-        Err(BackendError::refusal(ErrorKind::Unavailable, NAME, "vote", message))
+        Err(refusal(ErrorKind::Unavailable, "vote", message))
     }
 
     /// Refuses the response of a node in quarantine or of another quorum, given a token or floor in that response.
-    pub(super) async fn refuse_outsider(
+    pub(crate) async fn refuse_outsider(
         self: &Arc<Self>,
         node: usize,
         shown: Token,
@@ -252,7 +256,7 @@ impl Nodes {
 
     /// Asks one node for the name, in a task. What it grants once the ballot is over is given back. A grant is late when
     /// neither the holder believes any more nor `in_time` is ahead. How long the node keeps the name at least if it grants it.
-    pub(super) fn ask_for<T: Send + 'static>(
+    pub(crate) fn ask_for<T: Send + 'static>(
         self: &Arc<Self>,
         node: usize,
         request: &AcquireRequest,
@@ -295,7 +299,7 @@ impl Nodes {
     }
 
     /// Renews at one node. A restarted one may have brought back a lease that had ended.
-    pub(super) async fn renew_on(
+    pub(crate) async fn renew_on(
         self: &Arc<Self>,
         node: usize,
         batch: &[Renewal],
@@ -315,7 +319,7 @@ impl Nodes {
     }
 
     /// Renews at one node, in a task that `then` goes on with.
-    pub(super) fn renew_at<F: Future<Output = ()> + Send + 'static>(
+    pub(crate) fn renew_at<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         node: usize,
         renewal: Renewal,
@@ -336,7 +340,7 @@ impl Nodes {
     }
 
     /// The deadline of a holder that a majority keeps the name for, counted from `anchor`, for `ttl`.
-    pub(super) fn until(&self, (anchor, ttl): Countdown) -> BootTime {
+    pub(crate) fn until(&self, (anchor, ttl): Countdown) -> BootTime {
         deadline::valid_until(anchor, ttl, ttl, self.margin)
     }
 
@@ -351,7 +355,7 @@ impl Nodes {
     }
 
     /// Gives back what must not count. Renewals pass the node by until that is done.
-    pub(super) async fn dismiss(&self, node: usize, name: &LeaseName, ballot: &Ballot) {
+    pub(crate) async fn dismiss(&self, node: usize, name: &LeaseName, ballot: &Ballot) {
         ballot.dismiss(node);
         if self.release_at(node, name, ballot).await {
             ballot.gone(node);
@@ -368,7 +372,7 @@ impl Nodes {
     }
 
     /// Ends a ballot that has failed, at every node but those that have nothing of it. Does not wait.
-    pub(super) fn take_back(
+    pub(crate) fn take_back(
         self: &Arc<Self>,
         name: &LeaseName,
         ballot: &Arc<Ballot>,
@@ -386,7 +390,7 @@ impl Nodes {
     }
 
     /// Ends a ballot that its holder has left at every node, and waits for a majority.
-    pub(super) async fn release(
+    pub(crate) async fn release(
         self: &Arc<Self>,
         request: &ReleaseRequest,
         ballot: &Arc<Ballot>,
@@ -412,12 +416,12 @@ impl Nodes {
 }
 
 /// Whether the call can reach the node no more.
-pub(super) fn is_clear<T>(answer: &Result<T, BackendError>) -> bool {
+pub(crate) fn is_clear<T>(answer: &Result<T, BackendError>) -> bool {
     answer.as_ref().err().is_none_or(|error| error.effect() == Effect::None)
 }
 
 /// Whether the node provably has nothing of the owner who asked.
-pub(super) fn is_free(answer: &Result<Attempt, BackendError>) -> bool {
+pub(crate) fn is_free(answer: &Result<Attempt, BackendError>) -> bool {
     match answer {
         Ok(Attempt::Granted(_)) => false,
         Ok(Attempt::Held(_)) => true,

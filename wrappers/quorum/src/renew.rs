@@ -4,13 +4,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::backend::{AcquireRequest, Attempt, BootTime, RenewAnswer, Renewal, Revoke};
+use leasehold_core::{BackendError, Effect, ErrorKind, LostCause};
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::ballot::{Desk, Held};
-use super::decide::{Kept, Told, kept, majority};
-use super::nodes::{Answers, Nodes, is_clear};
-use super::view;
-use crate::{AcquireRequest, Attempt, BackendError, BootTime, LostCause, RenewAnswer, Renewal, Revoke};
+use crate::ballot::{Desk, Held};
+use crate::decide::{Kept, Told, kept, majority};
+use crate::nodes::{Answers, NAME, Nodes, is_clear};
+use crate::view;
 
 /// Once a majority has answered, the others have at least so long to decide what it has not.
 const STRAGGLERS: Duration = Duration::from_millis(10);
@@ -69,6 +70,13 @@ impl Lease {
                 }
                 Told::Gone
             }
+            // A response of a newer core shows neither a renewal nor a loss (I5).
+            Ok(_) => {
+                let message = "this node's response to the renewal is of an unknown kind";
+                let error = BackendError::new(ErrorKind::Other, Effect::Unknown, NAME, "renew", message);
+                self.errors.push((node, error));
+                Told::Absent
+            }
             Err(error) => {
                 self.errors.push((node, error));
                 Told::Absent
@@ -102,7 +110,7 @@ impl Lease {
 }
 
 impl Nodes {
-    pub(super) async fn renew(
+    pub(crate) async fn renew(
         self: &Arc<Self>,
         desk: &Desk,
         renewals: &[Renewal],

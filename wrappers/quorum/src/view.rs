@@ -1,18 +1,20 @@
 //! One answer made of what the nodes show.
 //!
 //! Each node shows the token that it issued itself. The holder's is the one in the middle: it is not below what a majority
-//! has issued, and a majority stores it (see [`choose`](super::decide::choose)).
+//! has issued, and a majority stores it (see [`choose`](crate::decide::choose)).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::decide::majority;
-use super::movable::shows_seal;
-use super::nodes::{NAME, Said};
-use crate::{
-    BackendError, Contention, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName, NameError, OwnerId,
-    Released, Token,
+use leasehold_core::backend::OwnerId;
+use leasehold_core::{
+    BackendError, Contention, ErrorKind, HolderInfo, HolderView, Inspection, LeaseName, NameError, Released,
+    Token,
 };
+
+use crate::decide::majority;
+use crate::movable::shows_seal;
+use crate::nodes::{Said, refusal};
 
 /// Under this key a holder tells who it is, where it goes on under another id.
 const OWNER_KEY: &str = "leasehold:owner";
@@ -21,42 +23,42 @@ const OWNER_KEY: &str = "leasehold:owner";
 const TOKEN_KEY: &str = "leasehold:granted";
 
 /// Names that begin so are the quorum's own.
-pub(super) const RESERVED: &str = "leasehold:quorum/";
+pub(crate) const RESERVED: &str = "leasehold:quorum/";
 
 /// One of the quorum's own names.
-pub(super) fn reserved(what: &str) -> Result<LeaseName, BackendError> {
+pub(crate) fn reserved(what: &str) -> Result<LeaseName, BackendError> {
     let illegal = |e: NameError| {
         // why: nobody has been asked.
-        BackendError::refusal(ErrorKind::Other, NAME, "name", format!("{what}: {e}"))
+        refusal(ErrorKind::Other, "name", format!("{what}: {e}"))
     };
     LeaseName::new(format!("{RESERVED}{what}")).map_err(illegal)
 }
 
 /// What a holder tells the nodes when it asks them as `used`.
-pub(super) fn marked(info: &HolderInfo, owner: OwnerId, used: OwnerId) -> HolderInfo {
+pub(crate) fn marked(info: &HolderInfo, owner: OwnerId, used: OwnerId) -> HolderInfo {
     if owner == used { info.clone() } else { info.with_note(OWNER_KEY, owner.fingerprint()) }
 }
 
 /// What the holder of `token` tells a node that it repairs.
-pub(super) fn with_token(info: &HolderInfo, token: Token) -> HolderInfo {
+pub(crate) fn with_token(info: &HolderInfo, token: Token) -> HolderInfo {
     info.with_note(TOKEN_KEY, token.to_string())
 }
 
 /// Whether these answers show a holder whose token depends on nodes that have not answered.
-pub(super) fn is_ambiguous<'a>(seen: impl Iterator<Item = &'a Inspection>, nodes: usize) -> bool {
+pub(crate) fn is_ambiguous<'a>(seen: impl Iterator<Item = &'a Inspection>, nodes: usize) -> bool {
     let views: Vec<HolderView> = seen.filter_map(|seen| seen.holder().cloned()).collect();
     let is_empty = views.is_empty();
     !is_empty && holder(views.into_iter(), nodes, nodes).is_none_or(|(_, votes)| votes < majority(nodes))
 }
 
 /// Whether these refusals show one holder under tokens that do not tell which is its own.
-pub(super) fn tokens_differ(seen: &[Contention], nodes: usize) -> bool {
+pub(crate) fn tokens_differ(seen: &[Contention], nodes: usize) -> bool {
     let mut views = seen.iter().filter_map(|contention| contention.holder.clone()).peekable();
     views.peek().is_some() && holder(views, nodes, nodes).is_none()
 }
 
 /// Whether it depends on the nodes that have not answered a release if a majority had the grant.
-pub(super) fn is_release_undecided(said: &Said<Released>) -> bool {
+pub(crate) fn is_release_undecided(said: &Said<Released>) -> bool {
     let answers = || said.iter().flatten().flatten();
     let ended = answers().filter(|answer| matches!(answer, Released::Released)).count();
     ended.max(answers().count() - ended) < majority(said.len())
@@ -104,7 +106,7 @@ fn free_in(mut times: Vec<Duration>, nodes: usize) -> Option<Duration> {
 }
 
 /// Names as a majority has them, of the nodes' lists of at most `limit`, and the name after which the nodes have more.
-pub(super) fn listed(
+pub(crate) fn listed(
     lists: Vec<Vec<Inspection>>,
     limit: usize,
     nodes: usize,
@@ -130,7 +132,7 @@ pub(super) fn listed(
 
 /// What a node has of a holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Has {
+pub(crate) enum Has {
     /// A grant under the token that this node issued.
     Token(Token),
     Nothing,
@@ -139,7 +141,7 @@ pub(super) enum Has {
 }
 
 /// What each node has of the holder with this fingerprint.
-pub(super) fn tokens_of(fingerprint: &str, at_nodes: &[Option<Inspection>]) -> Vec<Has> {
+pub(crate) fn tokens_of(fingerprint: &str, at_nodes: &[Option<Inspection>]) -> Vec<Has> {
     let token = |seen: &Inspection| {
         let mut holder = seen.holder()?.clone();
         let shown = holder.info.take_note(OWNER_KEY).unwrap_or(holder.fingerprint);
@@ -153,7 +155,7 @@ pub(super) fn tokens_of(fingerprint: &str, at_nodes: &[Option<Inspection>]) -> V
 }
 
 /// Why an attempt was refused that `mine` nodes had granted.
-pub(super) fn contention(seen: Vec<Contention>, mine: usize, nodes: usize) -> Contention {
+pub(crate) fn contention(seen: Vec<Contention>, mine: usize, nodes: usize) -> Contention {
     let mut times = vec![Duration::ZERO; mine];
     times.extend(seen.iter().filter_map(|contention| contention.remaining));
     let holders = seen.into_iter().filter_map(|contention| contention.holder);
@@ -163,7 +165,7 @@ pub(super) fn contention(seen: Vec<Contention>, mine: usize, nodes: usize) -> Co
 }
 
 /// A name as a majority holds it.
-pub(super) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) -> Inspection {
+pub(crate) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) -> Inspection {
     let mut one = Inspection::free(name.clone());
     let (answered, silent) = (seen.len(), nodes - seen.len());
     one.free_in = free_in(seen.iter().map(|seen| seen.free_in.unwrap_or_default()).collect(), nodes);
@@ -188,7 +190,7 @@ pub(super) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) 
 
 /// What a release has come to. Where this client knew of no grant `to_end`, what fewer nodes than a majority have released was
 /// left of a refused attempt, or of an earlier release.
-pub(super) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Released {
+pub(crate) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Released {
     let answered = answers.len();
     let ended = answers.iter().filter(|answer| matches!(answer, Released::Released)).count();
     // A leftover vote must not hide that the grant was over at a majority.

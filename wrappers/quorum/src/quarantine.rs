@@ -18,19 +18,17 @@
 //! * So many nodes restart that no majority of members is left: see [`Nodes::salvage`].
 //! * Nobody asks this quorum for anything: nobody needs the node, and the record runs out.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::Restart;
-use super::decide::{majority, remembers, seed};
-use super::fenced::floor_of;
-use super::nodes::{MEMBER_EPOCH, NAME, Nodes, Said};
-use super::view::reserved;
-use crate::types::sync::MutexExt;
-use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, Contention, ErrorKind, HolderInfo, LeaseBackend,
-    OwnerId, Token, deadline, events,
-};
+use leasehold_core::backend::{AcquireRequest, Attempt, BootTime, LeaseBackend, OwnerId, Restart};
+use leasehold_core::{BackendError, Contention, ErrorKind, HolderInfo, Token, deadline, events};
+use parking_lot::Mutex;
+
+use crate::decide::{majority, remembers, seed};
+use crate::fenced::floor_of;
+use crate::nodes::{MEMBER_EPOCH, Nodes, Said, refusal};
+use crate::view::reserved;
 
 /// The name of the record.
 const RECORD: &str = "quarantine";
@@ -44,32 +42,32 @@ const LASTS_KEY: &str = "leasehold:lasts-ms";
 /// answer.
 const AGAIN: Duration = Duration::from_secs(1);
 /// Those who are late are awaited for so many times as long as a majority took.
-pub(super) const PATIENCE: u32 = 100;
+pub(crate) const PATIENCE: u32 = 100;
 
 /// When each node that does not count is looked at again.
 #[derive(Debug)]
-pub(super) struct Quarantine {
+pub(crate) struct Quarantine {
     /// The longest time for which somebody may rely on what a node has forgotten.
-    pub(super) lasts: Duration,
+    pub(crate) lasts: Duration,
     /// The longest ttl that clients may ask for.
-    pub(super) max_ttl: Duration,
+    pub(crate) max_ttl: Duration,
     next: Mutex<Vec<BootTime>>,
 }
 
 impl Quarantine {
-    pub(super) fn new(nodes: usize, max_ttl: Duration, margin: Duration) -> Self {
+    pub(crate) fn new(nodes: usize, max_ttl: Duration, margin: Duration) -> Self {
         let lasts = max_ttl + deadline::drift(max_ttl) + margin;
         Quarantine { lasts, max_ttl, next: Mutex::new(vec![BootTime::ZERO; nodes]) }
     }
 
     /// The longest ttl that nodes must be able to keep a name for.
-    pub(super) fn record_lasts(max_ttl: Duration, margin: Duration) -> Duration {
+    pub(crate) fn record_lasts(max_ttl: Duration, margin: Duration) -> Duration {
         Quarantine::new(0, max_ttl, margin).lasts * RECORD_LASTS
     }
 
     /// Whether it is time to look at a node. One at a time does so.
     fn is_due(&self, node: usize, now: BootTime) -> bool {
-        let mut next = self.next.locked();
+        let mut next = self.next.lock();
         let is_due = next[node] <= now;
         if is_due {
             next[node] = BootTime::MAX;
@@ -78,7 +76,7 @@ impl Quarantine {
     }
 
     fn look_at(&self, node: usize, at: BootTime) {
-        self.next.locked()[node] = at;
+        self.next.lock()[node] = at;
     }
 }
 
@@ -91,7 +89,7 @@ fn remembered(seen: &Contention) -> Option<(Token, Duration)> {
 
 impl Nodes {
     /// Looks at a node that has lost its data, unless it is too early. Does not wait.
-    pub(super) fn look_after(self: &Arc<Self>, node: usize) {
+    pub(crate) fn look_after(self: &Arc<Self>, node: usize) {
         if !self.context.may_create() || !self.quarantine.is_due(node, self.context.now()) {
             return;
         }
@@ -126,7 +124,7 @@ impl Nodes {
     }
 
     /// One look at a node that does not vote. How long until the next one makes sense.
-    pub(super) async fn readmit(self: &Arc<Self>, node: usize) -> Result<Duration, BackendError> {
+    pub(crate) async fn readmit(self: &Arc<Self>, node: usize) -> Result<Duration, BackendError> {
         let (store, lasts) = (&self.stores[node], self.quarantine.lasts);
         if store.facets().member.is_none() {
             // An operator will raise its epoch.
@@ -200,7 +198,7 @@ impl Nodes {
     }
 
     /// The largest token of each member.
-    pub(super) async fn highest(self: &Arc<Self>) -> Said<Option<Token>> {
+    pub(crate) async fn highest(self: &Arc<Self>) -> Said<Option<Token>> {
         let highest = |nodes: Arc<Self>, node: usize| async move {
             let highest = highest_of(&*nodes.stores[node]).await?;
             nodes.refuse_outsider(node, highest.unwrap_or(Token::FIRST)).await?;
@@ -210,7 +208,7 @@ impl Nodes {
     }
 
     /// Raises the floor of all names at one node, unless it has lost its data: that would make it vote too early.
-    pub(super) async fn raise_at(self: &Arc<Self>, node: usize, floor: Token) -> Result<(), BackendError> {
+    pub(crate) async fn raise_at(self: &Arc<Self>, node: usize, floor: Token) -> Result<(), BackendError> {
         let record = self.record(node, RECORD).await?;
         self.check_member(node).await?;
         self.lift(node, record.map(|(token, _)| token), floor).await?;
@@ -239,7 +237,7 @@ async fn highest_of(store: &dyn LeaseBackend) -> Result<Option<Token>, BackendEr
 fn unavailable(cause: &str) -> BackendError {
     let message = format!("{cause}; its floor was not raised");
     // why: the raise was not sent, or found no record to compare.
-    BackendError::refusal(ErrorKind::Unavailable, NAME, "raise_floor", message)
+    refusal(ErrorKind::Unavailable, "raise_floor", message)
 }
 
 fn no_member(store: &dyn LeaseBackend) -> BackendError {
@@ -248,14 +246,15 @@ fn no_member(store: &dyn LeaseBackend) -> BackendError {
         store.profile().name
     );
     // why: nobody has been asked.
-    BackendError::refusal(ErrorKind::Unsupported, NAME, "raise_floor", message)
+    refusal(ErrorKind::Unsupported, "raise_floor", message)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::view::RESERVED;
+    use leasehold_core::HolderView;
+
     use super::*;
-    use crate::HolderView;
+    use crate::view::RESERVED;
 
     #[test]
     fn a_node_is_looked_at_by_one_at_a_time() {

@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use leasehold_core::backend::{AuditLog, LeaseBackend, async_trait};
+use leasehold_core::{BackendError, ErrorKind, LeaseName};
 
-use super::backend::QuorumBackend;
-use super::decide::majority;
-use super::nodes::{NAME, Nodes};
-use crate::{AuditLog, BackendError, ErrorKind, LeaseBackend, LeaseName};
+use crate::backend::QuorumBackend;
+use crate::decide::majority;
+use crate::nodes::{Nodes, refusal};
 
 const OP: &str = "history";
 
@@ -16,12 +16,12 @@ fn log_of(store: &dyn LeaseBackend) -> Result<&dyn AuditLog, BackendError> {
     store.facets().audit.ok_or_else(|| {
         let message = "this node is not connected, or has no table for the audit log";
         // why: nothing was sent.
-        BackendError::refusal(ErrorKind::Unavailable, NAME, OP, message)
+        refusal(ErrorKind::Unavailable, OP, message)
     })
 }
 
 impl Nodes {
-    pub(super) fn keeps_audit_log(&self) -> bool {
+    pub(crate) fn keeps_audit_log(&self) -> bool {
         self.stores.iter().filter(|store| store.facets().audit.is_some()).count()
             >= majority(self.stores.len())
     }

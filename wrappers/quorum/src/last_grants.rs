@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use async_trait::async_trait;
+use leasehold_core::backend::{LastGrant, LastGrants, LeaseBackend, async_trait};
+use leasehold_core::{BackendError, LeaseName};
 
-use super::backend::QuorumBackend;
-use super::decide::majority;
-use crate::contract::last_grants::{LastGrant, LastGrants};
-use crate::{BackendError, LeaseBackend, LeaseName};
+use crate::backend::QuorumBackend;
+use crate::decide::majority;
 
 #[async_trait]
 impl LastGrants for QuorumBackend {

@@ -8,21 +8,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
-
-use super::backend::QuorumBackend;
-use super::decide::majority;
-use super::fenced::floor_of;
-use super::nodes::{NAME, Nodes, STRAGGLERS};
-use super::quarantine::PATIENCE;
-use super::view;
-use crate::contract::sweep::{Sweep, SweepPage, SweepRequest, SweepScope};
-use crate::kit::backoff::Backoff;
-use crate::stores::sweep::remove_free_names;
-use crate::{
-    BackendError, Effect, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page,
-    Released, Token,
+use leasehold_core::backend::{
+    Backoff, ForceRelease, LeaseAdmin, LeaseBackend, Page, Sweep, SweepPage, SweepRequest, SweepScope,
+    async_trait, remove_free_names,
 };
+use leasehold_core::{BackendError, Effect, ErrorKind, Inspection, LeaseName, Released, Token};
+
+use crate::backend::QuorumBackend;
+use crate::decide::majority;
+use crate::fenced::floor_of;
+use crate::nodes::{NAME, Nodes, STRAGGLERS, refusal};
+use crate::quarantine::PATIENCE;
+use crate::view;
 
 /// How often a forced release looks again at a name whose holder is just coming, leaving, or given another token.
 const LOOKS_MAX: u32 = 8;
@@ -32,7 +29,7 @@ fn admin<'a>(store: &'a dyn LeaseBackend, op: &'static str) -> Result<&'a dyn Le
     store.facets().admin.ok_or_else(|| {
         let message = format!("nodes on {} have no admin operations", store.profile().name);
         // why: nobody has been asked.
-        BackendError::refusal(ErrorKind::Unsupported, NAME, op, message)
+        refusal(ErrorKind::Unsupported, op, message)
     })
 }
 
@@ -41,7 +38,9 @@ impl Sweep for QuorumBackend {
     async fn remove_free_names(&self, request: &SweepRequest) -> Result<SweepPage<u64>, BackendError> {
         self.refuse_closed("collect")?;
         let parts: Vec<_> = self.nodes.stores.iter().map(|store| &**store).collect();
-        remove_free_names(&parts, &SweepRequest { is_node: true, ..request.clone() }).await
+        let mut request = request.clone();
+        request.is_node = true;
+        remove_free_names(&parts, &request).await
     }
 
     fn scope(&self) -> SweepScope {
@@ -100,7 +99,7 @@ impl LeaseAdmin for QuorumBackend {
         let epoch = self.nodes.epoch(OP).await? + 1;
         let floor = Token::from_parts(epoch, 0).map_err(|e| {
             // why: no floor was raised.
-            BackendError::refusal(ErrorKind::TokenRegression, NAME, OP, e.to_string())
+            refusal(ErrorKind::TokenRegression, OP, e.to_string())
         })?;
         self.nodes.raise(OP, floor).await.map(|()| epoch)
     }
@@ -184,7 +183,7 @@ impl Nodes {
     }
 
     /// The highest epoch at a majority of members.
-    pub(super) async fn epoch(self: &Arc<Self>, op: &'static str) -> Result<u64, BackendError> {
+    pub(crate) async fn epoch(self: &Arc<Self>, op: &'static str) -> Result<u64, BackendError> {
         let highest = self.of_readers(op, self.highest().await)?;
         Ok(highest.into_iter().flatten().map(Token::epoch).max().unwrap_or_default())
     }
@@ -219,7 +218,7 @@ impl Nodes {
                     view::Has::Unknown => {
                         let message = "this node did not report the holder";
                         // why: it is not asked to release anything.
-                        Err(BackendError::refusal(ErrorKind::Unavailable, NAME, OP, message))
+                        Err(refusal(ErrorKind::Unavailable, OP, message))
                     }
                 }
             }

@@ -47,10 +47,11 @@ mod quarantine;
 mod renew;
 mod restart;
 mod snapshot;
-#[cfg(all(test, not(shuttle)))]
+#[cfg(test)]
 mod tests;
 mod view;
 
-pub use crate::contract::member::{Member, Restart};
 pub use backend::QuorumBackend;
 pub use examine::DIAGNOSES;
+#[doc(no_inline)]
+pub use leasehold_core::backend::{Member, Restart};

@@ -4,23 +4,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::future::join_all;
-
-use super::ballot::Desk;
-use super::nodes::{NAME, Nodes};
-use super::quarantine::Quarantine;
-use super::{identity, join, movable, view};
-use crate::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Declared, ErrorKind, Expiry, Facets, Finding,
-    Inspection, LeaseBackend, LeaseName, PollWaiter, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    TokenSource, TtlChange, Waiter,
+use leasehold_core::backend::{
+    AcquireRequest, Attempt, BackendContext, Declared, Expiry, Facets, Finding, LeaseBackend, PollWaiter,
+    Profile, ReleaseRequest, RenewAnswer, Renewal, TokenSource, TtlChange, Waiter, async_trait,
 };
+use leasehold_core::{BackendError, ErrorKind, Inspection, LeaseName, Released, events};
+
+use crate::ballot::Desk;
+use crate::nodes::{NAME, Nodes, refusal};
+use crate::quarantine::Quarantine;
+use crate::{identity, join, movable, view};
 
 /// A backend that holds each lease on a majority of independent stores, and tolerates the failure of any
 /// minority.
 ///
-/// See the [module](super) for the protocol and its requirements.
+/// See the [crate documentation](crate) for the protocol and its requirements.
 ///
 /// # Contract
 /// * A name is held while a majority of the nodes holds it. No call waits for a node that the majority does not need.
@@ -31,9 +30,9 @@ use crate::{
 /// * Permits and shared leases are not supported.
 #[derive(Debug)]
 pub struct QuorumBackend {
-    pub(super) nodes: Arc<Nodes>,
-    pub(super) found_at_connect: Vec<Finding>,
-    pub(super) is_pinned: bool,
+    pub(crate) nodes: Arc<Nodes>,
+    pub(crate) found_at_connect: Vec<Finding>,
+    pub(crate) is_pinned: bool,
     desk: Desk,
     profile: Profile,
     is_closed: AtomicBool,
@@ -110,7 +109,7 @@ impl QuorumBackend {
         if !nodes.keeps_values() {
             let message = "these nodes keep no fenced values, in which a quorum's ID is stored";
             // why: nothing was sent.
-            return Err(BackendError::refusal(ErrorKind::Unsupported, NAME, OP, message));
+            return Err(refusal(ErrorKind::Unsupported, OP, message));
         }
         let read = |nodes: Arc<Nodes>, node: usize| async move { identity::read(&*nodes.stores[node]).await };
         let ids = nodes.of_readers(OP, nodes.ask_until(1, read, |_| true).await)?;
@@ -132,7 +131,7 @@ impl QuorumBackend {
     ) -> Result<Self, BackendError> {
         let profile = profile(&stores, max_ttl)?;
         if stores.len().is_multiple_of(2) {
-            crate::events::even_quorum(NAME, stores.len());
+            events::even_quorum(NAME, stores.len());
         }
         let (nodes, found_at_connect) = join::join(stores, pin, context, &profile, max_ttl).await?;
         Ok(QuorumBackend {
@@ -145,15 +144,15 @@ impl QuorumBackend {
         })
     }
 
-    pub(super) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
+    pub(crate) fn refuse_closed(&self, op: &'static str) -> Result<(), BackendError> {
         if !self.is_closed.load(Ordering::Acquire) {
             return Ok(());
         }
         // why: nobody is asked any more.
-        Err(BackendError::refusal(ErrorKind::Closed, NAME, op, "the quorum was closed"))
+        Err(refusal(ErrorKind::Closed, op, "the quorum was closed"))
     }
 
-    pub(super) fn refuse_keep_for(
+    pub(crate) fn refuse_keep_for(
         &self,
         op: &'static str,
         keep_for: Duration,
@@ -164,7 +163,7 @@ impl QuorumBackend {
         }
         let message = "not every node keeps a name taken after its release; nothing was released. Release it at once, or let it expire";
         // why: nobody has been asked.
-        Err(BackendError::refusal(ErrorKind::Unsupported, NAME, op, message).with_name(name))
+        Err(refusal(ErrorKind::Unsupported, op, message).with_name(name))
     }
 }
 
@@ -275,18 +274,18 @@ impl LeaseBackend for QuorumBackend {
 
     fn facets(&self) -> Facets<'_> {
         let keeps_values = self.nodes.keeps_values();
-        Facets {
-            admin: Some(self),
-            sweep: Some(self),
-            last_grants: Some(self),
-            examine: Some(self),
-            fenced: keeps_values.then_some(self as _),
-            movable: keeps_values.then_some(self as _),
-            audit: self.nodes.keeps_audit_log().then_some(self as _),
-            concurrent_calls: self.nodes.stores.iter().map(|it| it.facets().concurrent_calls).min().flatten(),
-            pending: Some(&self.nodes.pending),
-            ..Facets::default()
-        }
+        let mut facets = Facets::default();
+        facets.admin = Some(self);
+        facets.sweep = Some(self);
+        facets.last_grants = Some(self);
+        facets.examine = Some(self);
+        facets.fenced = keeps_values.then_some(self as _);
+        facets.movable = keeps_values.then_some(self as _);
+        facets.audit = self.nodes.keeps_audit_log().then_some(self as _);
+        facets.concurrent_calls =
+            self.nodes.stores.iter().map(|it| it.facets().concurrent_calls).min().flatten();
+        facets.pending = Some(&self.nodes.pending);
+        facets
     }
 
     async fn close(&self) {

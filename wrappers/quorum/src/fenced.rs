@@ -23,22 +23,21 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures_util::{StreamExt, TryStreamExt};
-
-use super::backend::QuorumBackend;
-use super::ballot::Desk;
-use super::decide::majority;
-use super::identity;
-use super::movable::names_on;
-use super::nodes::{NAME, Nodes, Said};
-use super::snapshot::{self, Replica, Snapshot, Versioned};
-use super::view::{RESERVED, reserved};
-use crate::kit::fence::FencedWrite;
-use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, Effect, ErrorKind, Fenced, FencedStore, FencedValue,
-    LeaseBackend, LeaseName, OwnerId, PollWaiter, ReleaseRequest, Stale, Token, Waiter, refuse_fenced,
+use leasehold_core::backend::{
+    AcquireRequest, Attempt, BootTime, Fenced, FencedStore, FencedValue, FencedWrite, LeaseBackend, OwnerId,
+    PollWaiter, ReleaseRequest, Waiter, async_trait, refuse_fenced, unique_u64,
 };
+use leasehold_core::{BackendError, Effect, ErrorKind, LeaseName, Stale, Token};
+
+use crate::backend::QuorumBackend;
+use crate::ballot::Desk;
+use crate::decide::majority;
+use crate::identity;
+use crate::movable::names_on;
+use crate::nodes::{NAME, Nodes, Said, refusal};
+use crate::snapshot::{self, Replica, Snapshot, Versioned};
+use crate::view::{RESERVED, reserved};
 
 const OP: &str = "fence";
 /// The ttl of the internal lease: a writer that dies delays others for so long.
@@ -75,19 +74,19 @@ struct Committed {
 }
 
 /// A node's fenced values, if it can also list their names: otherwise no other node could be restored from it.
-pub(super) fn values_of(store: &dyn LeaseBackend) -> Option<&dyn FencedStore> {
+pub(crate) fn values_of(store: &dyn LeaseBackend) -> Option<&dyn FencedStore> {
     let facets = store.facets();
     facets.movable.and(facets.fenced)
 }
 
 /// A node's floor of all names, as a name shows it that is never acquired.
-pub(super) async fn floor_of(store: &dyn LeaseBackend) -> Result<Token, BackendError> {
+pub(crate) async fn floor_of(store: &dyn LeaseBackend) -> Result<Token, BackendError> {
     Ok(store.inspect(&reserved("epoch")?).await?.token_floor.unwrap_or(Token::FIRST))
 }
 
 fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
     // why: used before a changed snapshot is sent; after that the caller makes the effect unknown.
-    BackendError::refusal(kind, NAME, OP, message)
+    refusal(kind, OP, message)
 }
 
 /// The error of a step that changes no mark and no value.
@@ -107,7 +106,7 @@ fn is_repeatable(result: &Result<Committed, BackendError>, change: Option<(Fence
 fn draw(highest: Token) -> Result<Token, BackendError> {
     let counter = (highest.native().max(DRAWN_MIN) >> DRAWN_BITS) + 1;
     let round =
-        Token::from_parts(highest.epoch(), counter << DRAWN_BITS | (crate::unique_u64() % (1 << DRAWN_BITS)));
+        Token::from_parts(highest.epoch(), counter << DRAWN_BITS | (unique_u64() % (1 << DRAWN_BITS)));
     round.map_err(|_| error(ErrorKind::Other, "this sealed quorum accepts no more writes under this name"))
 }
 
@@ -119,7 +118,7 @@ fn committed<'a>(copies: impl Iterator<Item = &'a Versioned> + Clone, nodes: usi
 
 impl Nodes {
     /// Whether enough nodes keep fenced values.
-    pub(super) fn keeps_values(&self) -> bool {
+    pub(crate) fn keeps_values(&self) -> bool {
         let keeping = self.stores.iter().filter(|store| values_of(&***store).is_some());
         keeping.count() >= majority(self.stores.len())
     }
@@ -131,7 +130,7 @@ impl Nodes {
     }
 
     /// Runs `call` between two checks of the node's epoch: it may be readmitted, or lose its data, during the call.
-    pub(super) async fn as_member<T>(
+    pub(crate) async fn as_member<T>(
         self: &Arc<Self>,
         node: usize,
         call: impl Future<Output = Result<T, BackendError>>,
@@ -142,7 +141,7 @@ impl Nodes {
         Ok(answer)
     }
 
-    pub(super) async fn check_member(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
+    pub(crate) async fn check_member(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
         self.refuse_outsider(node, floor_of(&*self.stores[node]).await?).await
     }
 
@@ -289,7 +288,7 @@ impl Nodes {
 
     /// Copies every register to a node at the end of the quarantine that `marker` identifies. Any client continues where
     /// another one stopped.
-    pub(super) async fn restore(self: &Arc<Self>, node: usize, marker: &[u8]) -> Result<(), BackendError> {
+    pub(crate) async fn restore(self: &Arc<Self>, node: usize, marker: &[u8]) -> Result<(), BackendError> {
         let Some(store) = values_of(&*self.stores[node]) else { return Ok(()) };
         let said = self.ask_each(1, |nodes, other| async move {
             nodes.as_member(other, identity::read(&*nodes.stores[other])).await
@@ -314,7 +313,7 @@ impl Nodes {
 
     /// Gives a node the newest copy of every register that any node has, without a round. Those were all proposed before, so
     /// storing them once more is safe.
-    pub(super) async fn copy_newest(&self, node: usize) -> Result<(), BackendError> {
+    pub(crate) async fn copy_newest(&self, node: usize) -> Result<(), BackendError> {
         let Some(own) = values_of(&*self.stores[node]) else { return Ok(()) };
         let mut names = BTreeSet::new();
         for store in &self.stores {
