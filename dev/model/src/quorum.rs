@@ -11,7 +11,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use leasehold_core::{BootTime, Token};
-use leasehold_quorum::decide::{Choice, Kept, Told, Vote, choose, kept, remembers, seed};
+use leasehold_quorum::decide::{
+    Choice, RenewalOutcome, RenewalVote, Vote, choose, is_in_epoch, readmission_floor, tally_renewal,
+};
 use stateright::{Model, Property};
 
 use crate::walk;
@@ -188,14 +190,14 @@ pub enum At {
         /// The round.
         round: u8,
         /// What the nodes have said to a renewal.
-        told: Option<[Told; NODES]>,
+        votes: Option<[RenewalVote; NODES]>,
     },
     /// It believes no more, and its renewal may still be answered.
     Late {
         /// Its token.
         token: Token,
         /// What the nodes have said.
-        told: [Told; NODES],
+        votes: [RenewalVote; NODES],
     },
 }
 
@@ -268,10 +270,10 @@ impl State {
                 At::Asking { votes, written, .. } => {
                     (*votes, *written) = (order.map(|n| votes[n]), order.map(|n| written[n]))
                 }
-                At::Holding { told: Some(told), .. } | At::Late { told, .. } => {
-                    *told = order.map(|n| told[n])
+                At::Holding { votes: Some(votes), .. } | At::Late { votes, .. } => {
+                    *votes = order.map(|n| votes[n])
                 }
-                At::Holding { told: None, .. } | At::Away => {}
+                At::Holding { votes: None, .. } | At::Away => {}
             }
         }
         let mut numbers = [0; NODES];
@@ -288,8 +290,8 @@ impl State {
         for client in &self.clients {
             match client.at {
                 At::Asking { votes, written, .. } => (votes[n], written[n]).hash(&mut key),
-                At::Holding { told: Some(told), .. } | At::Late { told, .. } => told[n].hash(&mut key),
-                At::Holding { told: None, .. } | At::Away => {}
+                At::Holding { votes: Some(votes), .. } | At::Late { votes, .. } => votes[n].hash(&mut key),
+                At::Holding { votes: None, .. } | At::Away => {}
             }
         }
         for (owner, _, message) in self.messages.iter().filter(|(_, to, _)| usize::from(*to) == n) {
@@ -402,7 +404,7 @@ impl Scope {
             Message::Renew(round) => Message::Gone(round),
             // Nobody waits for the answer. A node that has forgotten is left again.
             Message::Repair(round, token) => {
-                if node.lease.is_none() && node.floor.is_some_and(|floor| remembers(floor, EPOCH)) {
+                if node.lease.is_none() && node.floor.is_some_and(|floor| is_in_epoch(floor, EPOCH)) {
                     node.issue(owner, round, 0, Some(token))?;
                     state.take_late(owner);
                 }
@@ -417,20 +419,21 @@ impl Scope {
         let n = usize::from(n);
         match (&mut client.at, message) {
             (At::Asking { votes, .. }, Message::Granted(token)) => {
-                let counts = remembers(token, EPOCH) || self.lacks(Mutant::ForgetfulVotes);
-                votes[n] = if counts { Vote::Mine { issued: token, stored: token } } else { Vote::Absent };
+                let counts = is_in_epoch(token, EPOCH) || self.lacks(Mutant::ForgetfulVotes);
+                votes[n] =
+                    if counts { Vote::Granted { issued: token, stored: token } } else { Vote::Unavailable };
             }
-            (At::Asking { votes, .. }, Message::Held) => votes[n] = Vote::Held,
+            (At::Asking { votes, .. }, Message::Held) => votes[n] = Vote::Denied,
             (At::Asking { votes, .. }, Message::Stored(token)) => match &mut votes[n] {
-                Vote::Mine { stored, .. } => *stored = token.max(*stored),
+                Vote::Granted { stored, .. } => *stored = token.max(*stored),
                 vote if self.lacks(Mutant::WrittenToAnybody) => {
-                    *vote = Vote::Mine { issued: token, stored: token };
+                    *vote = Vote::Granted { issued: token, stored: token };
                 }
                 _ => {}
             },
-            (At::Holding { told: Some(told), .. } | At::Late { told, .. }, message) => match message {
-                Message::Renewed(round) => told[n] = Told::Renewed(countdown(round)),
-                Message::Gone(_) => told[n] = Told::Gone,
+            (At::Holding { votes: Some(votes), .. } | At::Late { votes, .. }, message) => match message {
+                Message::Renewed(round) => votes[n] = RenewalVote::Renewed(countdown(round)),
+                Message::Gone(_) => votes[n] = RenewalVote::Gone,
                 _ => {}
             },
             _ => {}
@@ -445,7 +448,7 @@ impl Scope {
                 let mut choice = choose(&votes, least);
                 if let (Choice::WriteBack(_), true) = (choice, self.lacks(Mutant::NoWriteBack)) {
                     let issued = votes.iter().filter_map(|vote| match vote {
-                        Vote::Mine { issued, .. } => Some(*issued),
+                        Vote::Granted { issued, .. } => Some(*issued),
                         _ => None,
                     });
                     choice = issued.max().map_or(choice, Choice::Grant);
@@ -460,11 +463,11 @@ impl Scope {
                         state.went_back |= Some(token) <= state.highest;
                         state.highest = state.highest.max(Some(token));
                         state.end(c);
-                        state.clients[usize::from(c)].at = At::Holding { token, round: 0, told: None };
+                        state.clients[usize::from(c)].at = At::Holding { token, round: 0, votes: None };
                     }
                     Choice::WriteBack(token) => {
                         let below = |vote: &Vote| match vote {
-                            Vote::Mine { stored, .. } => *stored < token,
+                            Vote::Granted { stored, .. } => *stored < token,
                             _ => self.lacks(Mutant::WrittenToAnybody),
                         };
                         let to: Vec<bool> = (0..NODES).map(|n| below(&votes[n]) && !written[n]).collect();
@@ -476,20 +479,22 @@ impl Scope {
                     Choice::Await => {}
                 }
             }
-            At::Holding { token, told: Some(told), .. } | At::Late { token, told } => {
+            At::Holding { token, votes: Some(votes), .. } | At::Late { token, votes } => {
                 let is_late = matches!(client.at, At::Late { .. });
                 let in_time = !is_late || state.is_unbroken(c) || self.lacks(Mutant::LateRenewal);
-                match kept(&told, in_time) {
+                match tally_renewal(&votes, in_time) {
                     // Its own time is over as well.
-                    Kept::For((round, _)) if client.over > round.as_nanos() as u8 => state.end(c),
-                    Kept::For((round, _)) => {
+                    RenewalOutcome::Renewed((round, _)) if client.over > round.as_nanos() as u8 => {
+                        state.end(c)
+                    }
+                    RenewalOutcome::Renewed((round, _)) => {
                         state.end(c);
                         let round = round.as_nanos() as u8;
-                        state.send(owner, Message::Repair(round, token), |n| told[n] == Told::Gone);
-                        state.clients[usize::from(c)].at = At::Holding { token, round, told: None };
+                        state.send(owner, Message::Repair(round, token), |n| votes[n] == RenewalVote::Gone);
+                        state.clients[usize::from(c)].at = At::Holding { token, round, votes: None };
                     }
-                    Kept::Lost | Kept::Unclear => state.end(c),
-                    Kept::Await => {}
+                    RenewalOutcome::Lost | RenewalOutcome::Unknown => state.end(c),
+                    RenewalOutcome::Await => {}
                 }
             }
             _ => {}
@@ -504,7 +509,7 @@ impl Scope {
             At::Asking { .. } if self.lacks(Mutant::NotLookedAtAgain) => {}
             At::Holding { .. } if self.lacks(Mutant::DeadlineFromReply) => {}
             At::Holding { round, .. } if client.over <= round => {}
-            At::Holding { token, told: Some(told), .. } => client.at = At::Late { token, told },
+            At::Holding { token, votes: Some(votes), .. } => client.at = At::Late { token, votes },
             At::Late { .. } => {}
             _ => state.end(c),
         }
@@ -535,7 +540,7 @@ impl Model for Scope {
         if let (Start::Held, Ok(token)) = (self.start, Token::from_parts(EPOCH, 1)) {
             let owner = (0, 1);
             state.clients[0] = Client {
-                at: At::Holding { token, round: 0, told: None },
+                at: At::Holding { token, round: 0, votes: None },
                 attempt: 1,
                 asked: 1,
                 begun: 1,
@@ -562,7 +567,7 @@ impl Model for Scope {
             match client.at {
                 At::Away if client.asked < *attempts => actions.push(Action::Begin(c)),
                 At::Away => continue,
-                At::Holding { told: None, .. } => {
+                At::Holding { votes: None, .. } => {
                     actions.push(Action::Leave(c));
                     if client.begun <= self.renewals {
                         actions.push(Action::Renew(c));
@@ -594,7 +599,7 @@ impl Model for Scope {
                 let client = &mut state.clients[usize::from(c)];
                 let asked = client.asked + 1;
                 let attempt = if self.lacks(Mutant::OwnerReused) { 1 } else { asked };
-                let (votes, written) = ([Vote::Awaited; NODES], [false; NODES]);
+                let (votes, written) = ([Vote::Pending; NODES], [false; NODES]);
                 let at = At::Asking { votes, least: None, written };
                 *client = Client { at, attempt, asked, taken_late: false, begun: 1, over: 0 };
                 state.send((c, attempt), Message::Ask, |_| true);
@@ -620,8 +625,8 @@ impl Model for Scope {
             Action::Renew(c) => {
                 let client = &mut state.clients[usize::from(c)];
                 let (owner, sent) = ((c, client.attempt), client.begun);
-                let At::Holding { told, .. } = &mut client.at else { return None };
-                *told = Some([Told::Awaited; NODES]);
+                let At::Holding { votes, .. } = &mut client.at else { return None };
+                *votes = Some([RenewalVote::Pending; NODES]);
                 client.begun += 1;
                 state.send(owner, Message::Renew(sent), |_| true);
             }
@@ -652,7 +657,7 @@ impl Model for Scope {
                 let read = match (self.lacks(Mutant::NotSeeded), self.lacks(Mutant::SeededFromOne)) {
                     (true, _) => Token::from_parts(EPOCH, 0).ok(),
                     (_, true) => highest.into_iter().flatten().min(),
-                    _ => seed(&highest, EPOCH),
+                    _ => readmission_floor(&highest, EPOCH),
                 };
                 state.nodes[n].forgot.as_mut()?.seed = read;
             }

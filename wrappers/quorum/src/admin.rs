@@ -1,9 +1,9 @@
-//! Operations for people: done at every node, and true when a majority has done them.
+//! Administrative operations: sent to every node, and successful once a majority has applied them.
 //!
-//! * A **list** is made of the nodes' own lists, up to the name where the first of them goes on.
-//! * A **forced release** compares the token of the holder as a majority has it, and ends at each node what that holder has
-//!   there, by the node's own token.
-//! * **Floors** are raised for all names at once, and at members alone ([`Nodes::raise_at`]).
+//! * A **list** merges the nodes' pages, up to the first name after which one of them has more.
+//! * A **forced release** compares the holder's token as a majority shows it, and then releases each of its votes by the token
+//!   that the vote's node issued.
+//! * **Floors** are raised for all names at once, and only at members ([`Nodes::raise_at`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +17,18 @@ use leasehold_core::{BackendError, Effect, ErrorKind, Inspection, LeaseName, Rel
 use crate::backend::QuorumBackend;
 use crate::decide::majority;
 use crate::fenced::floor_of;
-use crate::nodes::{NAME, Nodes, STRAGGLERS, refusal};
-use crate::quarantine::PATIENCE;
+use crate::nodes::{GRACE_MIN, NAME, Nodes, refusal};
+use crate::quarantine::LONG_GRACE_FACTOR;
 use crate::view;
 
-/// How often a forced release looks again at a name whose holder is just coming, leaving, or given another token.
-const LOOKS_MAX: u32 = 8;
-const LOOK_PAUSES: Backoff = Backoff::new(STRAGGLERS, Duration::MAX);
+/// How often a forced release tries while the holder is acquiring, releasing or changing its token.
+const FORCE_TRIES_MAX: u32 = 8;
+const FORCE_PAUSES: Backoff = Backoff::new(GRACE_MIN, Duration::MAX);
 
 fn admin<'a>(store: &'a dyn LeaseBackend, op: &'static str) -> Result<&'a dyn LeaseAdmin, BackendError> {
     store.facets().admin.ok_or_else(|| {
         let message = format!("nodes on {} have no admin operations", store.profile().name);
-        // why: nobody has been asked.
+        // why: nothing was sent.
         refusal(ErrorKind::Unsupported, op, message)
     })
 }
@@ -54,7 +54,7 @@ impl LeaseAdmin for QuorumBackend {
         self.refuse_closed("list")?;
         let (mut found, mut next) = (Vec::new(), page.clone());
         next.limit = page.limit.min(Page::LIMIT_MAX);
-        // A page is only short when it is the last one: names that fewer nodes than a majority have are made up for.
+        // Only the last page may be short, so names that no majority holds are replaced by further ones.
         while found.len() < next.limit {
             let (piece, end) = self.nodes.list(prefix, &next).await?;
             found.extend(piece);
@@ -74,13 +74,13 @@ impl LeaseAdmin for QuorumBackend {
         self.refuse_keep_for(OP, request.keep_for, &request.name)?;
         // why: as long as no node was asked to release anything.
         let mut effect = Effect::None;
-        for looks in 0..LOOKS_MAX {
+        for tries in 0..FORCE_TRIES_MAX {
             match self.nodes.force_release(request).await? {
                 Forced::Done(released) => return Ok(released),
-                Forced::Unclear => {}
-                Forced::InPart => effect = Effect::Unknown,
+                Forced::Ambiguous => {}
+                Forced::Partial => effect = Effect::Unknown,
             }
-            self.nodes.context.sleep(LOOK_PAUSES.after(looks)).await;
+            self.nodes.context.sleep(FORCE_PAUSES.after(tries)).await;
         }
         let message =
             "the nodes disagree on the holder, because the lease is being acquired or released: retry";
@@ -108,51 +108,55 @@ impl LeaseAdmin for QuorumBackend {
     async fn persist_epoch(&self) -> Result<(), BackendError> {
         const OP: &str = "persist_epoch";
         self.refuse_closed(OP)?;
-        let said =
-            self.nodes.ask_all(PATIENCE, |store| async move { admin(&*store, OP)?.persist_epoch().await });
-        self.nodes.of_majority(OP, None, said.await).map(drop)
+        let responses = self
+            .nodes
+            .broadcast(LONG_GRACE_FACTOR, |store| async move { admin(&*store, OP)?.persist_epoch().await });
+        self.nodes.require_majority(OP, None, responses.await).map(drop)
     }
 
     async fn collect_garbage(&self) -> Result<u64, BackendError> {
         const OP: &str = "collect";
         self.refuse_closed(OP)?;
-        let said =
-            self.nodes.ask_all(PATIENCE, |store| async move { admin(&*store, OP)?.collect_garbage().await });
-        Ok(self.nodes.of_majority(OP, None, said.await)?.into_iter().sum())
+        let responses = self
+            .nodes
+            .broadcast(LONG_GRACE_FACTOR, |store| async move { admin(&*store, OP)?.collect_garbage().await });
+        Ok(self.nodes.require_majority(OP, None, responses.await)?.into_iter().sum())
     }
 
     async fn count_names(&self, enough: u64) -> Result<Option<u64>, BackendError> {
         const OP: &str = "count";
         self.refuse_closed(OP)?;
-        let said =
-            self.nodes.ask_all(1, |store| async move { admin(&*store, OP)?.count_names(enough).await });
-        Ok(self.nodes.of_majority(OP, None, said.await)?.into_iter().flatten().max())
+        let responses =
+            self.nodes.broadcast(1, |store| async move { admin(&*store, OP)?.count_names(enough).await });
+        Ok(self.nodes.require_majority(OP, None, responses.await)?.into_iter().flatten().max())
     }
 
     async fn prepare(&self) -> Result<(), BackendError> {
         self.refuse_closed("prepare")?;
-        let said = self.nodes.ask_all(1, |store| async move { admin(&*store, "prepare")?.prepare().await });
-        self.nodes.of_majority("prepare", None, said.await).map(drop)
+        let responses =
+            self.nodes.broadcast(1, |store| async move { admin(&*store, "prepare")?.prepare().await });
+        self.nodes.require_majority("prepare", None, responses.await).map(drop)
     }
 
     async fn probe(&self) -> Result<(), BackendError> {
         self.refuse_closed("probe")?;
-        let said = self.nodes.ask_all(1, |store| async move { admin(&*store, "probe")?.probe().await });
-        self.nodes.of_majority("probe", None, said.await).map(drop)
+        let responses =
+            self.nodes.broadcast(1, |store| async move { admin(&*store, "probe")?.probe().await });
+        self.nodes.require_majority("probe", None, responses.await).map(drop)
     }
 }
 
-/// What one try to end a grant has come to.
+/// The outcome of one try at a forced release.
 enum Forced {
     Done(Released),
-    /// The nodes do not agree who holds the name.
-    Unclear,
-    /// Too few of them have ended it: a renewal has just written another token to the others.
-    InPart,
+    /// The nodes disagree on the holder.
+    Ambiguous,
+    /// Too few nodes have released their vote: a renewal has just written another token to the others.
+    Partial,
 }
 
 impl Nodes {
-    /// A piece of the list, and where the next one begins.
+    /// Part of the list, and the name after which the next part begins.
     async fn list(
         self: &Arc<Self>,
         prefix: &str,
@@ -168,9 +172,11 @@ impl Nodes {
                 Ok((is_sealed, list))
             }
         };
-        let said = self
-            .ask_until(1, list_at, |said| said.iter().flatten().flatten().any(|(is_sealed, _)| *is_sealed));
-        let (sealed, lists): (Vec<bool>, _) = self.of_readers("list", said.await)?.into_iter().unzip();
+        let responses = self.broadcast_until(1, list_at, |responses| {
+            responses.iter().flatten().flatten().any(|(is_sealed, _)| *is_sealed)
+        });
+        let (sealed, lists): (Vec<bool>, _) =
+            self.require_read_majority("list", responses.await)?.into_iter().unzip();
         self.refuse_unclear_seal("list", sealed.into_iter())?;
         Ok(view::listed(lists, page.limit, self.stores.len()))
     }
@@ -179,43 +185,43 @@ impl Nodes {
     async fn raise(self: &Arc<Self>, op: &'static str, floor: Token) -> Result<(), BackendError> {
         let raise_at = |nodes: Arc<Self>, node| async move { nodes.raise_at(node, floor).await };
         // Slow nodes are awaited: the process may exit next.
-        self.of_majority(op, None, self.ask_until(1, raise_at, |_| true).await).map(drop)
+        self.require_majority(op, None, self.broadcast_until(1, raise_at, |_| true).await).map(drop)
     }
 
     /// The highest epoch at a majority of members.
     pub(crate) async fn epoch(self: &Arc<Self>, op: &'static str) -> Result<u64, BackendError> {
-        let highest = self.of_readers(op, self.highest().await)?;
+        let highest = self.require_read_majority(op, self.highest().await)?;
         Ok(highest.into_iter().flatten().map(Token::epoch).max().unwrap_or_default())
     }
 
-    /// Ends the grant if the holder's token is the one that is asked for.
+    /// Ends the grant if the holder has the request's token.
     async fn force_release(self: &Arc<Self>, request: &ForceRelease) -> Result<Forced, BackendError> {
         const OP: &str = "force_release";
         let (name, count) = (&request.name, self.stores.len());
-        let said = self.inspect(name).await;
+        let responses = self.inspect(name).await;
         let at_nodes: Vec<Option<Inspection>> =
-            said.iter().map(|said| said.as_ref()?.as_ref().ok().cloned()).collect();
-        let seen = self.of_majority(OP, Some(name), said)?;
+            responses.iter().map(|response| response.as_ref()?.as_ref().ok().cloned()).collect();
+        let seen = self.require_majority(OP, Some(name), responses)?;
         let is_held = seen.iter().any(|seen| seen.holder().is_some());
-        let one = view::inspection(name, seen, count);
-        let holder = match one.holder() {
+        let merged = view::inspection(name, seen, count);
+        let holder = match merged.holder() {
             Some(holder) if holder.token == request.token => holder,
             Some(holder) => return Ok(Forced::Done(Released::NotHeld { by: Some(holder.clone()) })),
-            None if one.free_in.is_none() => return Ok(Forced::Done(Released::AlreadyReleased)),
-            None if is_held => return Ok(Forced::Unclear),
+            None if merged.free_in.is_none() => return Ok(Forced::Done(Released::AlreadyReleased)),
+            None if is_held => return Ok(Forced::Ambiguous),
             None => return Ok(Forced::Done(Released::NotHeld { by: None })),
         };
-        let has = Arc::new(view::tokens_of(&holder.fingerprint, &at_nodes));
-        let end_at = |nodes: Arc<Self>, node: usize| {
-            let (has, mut request) = (Arc::clone(&has), request.clone());
+        let votes = Arc::new(view::votes_for(&holder.fingerprint, &at_nodes));
+        let release_at = |nodes: Arc<Self>, node: usize| {
+            let (votes, mut request) = (Arc::clone(&votes), request.clone());
             async move {
-                match has[node] {
-                    view::Has::Token(token) => {
+                match votes[node] {
+                    view::StoredVote::Token(token) => {
                         request.token = token;
                         admin(&*nodes.stores[node], OP)?.force_release(&request).await
                     }
-                    view::Has::Nothing => Ok(Released::AlreadyReleased),
-                    view::Has::Unknown => {
+                    view::StoredVote::Missing => Ok(Released::AlreadyReleased),
+                    view::StoredVote::Unknown => {
                         let message = "this node did not report the holder";
                         // why: it is not asked to release anything.
                         Err(refusal(ErrorKind::Unavailable, OP, message))
@@ -223,11 +229,11 @@ impl Nodes {
                 }
             }
         };
-        // A node that had nothing answers at once, and may still get the holder's late request.
-        let said = self.ask_until(1, end_at, view::is_release_undecided);
-        let answers = self.of_majority(OP, Some(name), said.await)?;
+        // A node without a vote responds at once, and may still receive the holder's delayed request.
+        let responses = self.broadcast_until(1, release_at, view::is_release_undecided);
+        let answers = self.require_majority(OP, Some(name), responses.await)?;
         let changed = answers.iter().filter(|answer| matches!(answer, Released::NotHeld { .. })).count();
         let is_done = answers.len() - changed >= majority(count);
-        Ok(if is_done { Forced::Done(Released::Released) } else { Forced::InPart })
+        Ok(if is_done { Forced::Done(Released::Released) } else { Forced::Partial })
     }
 }

@@ -31,28 +31,28 @@ impl Nodes {
 impl AuditLog for QuorumBackend {
     async fn create(&self) -> Result<(), BackendError> {
         self.refuse_closed(OP)?;
-        let said = self.nodes.ask_all(1, |store| async move { log_of(&*store)?.create().await });
-        self.nodes.of_majority(OP, None, said.await).map(drop)
+        let responses = self.nodes.broadcast(1, |store| async move { log_of(&*store)?.create().await });
+        self.nodes.require_majority(OP, None, responses.await).map(drop)
     }
 
     async fn append(&self, name: &LeaseName, record: &str) -> Result<(), BackendError> {
         self.refuse_closed(OP)?;
         let record: Arc<str> = record.into();
-        let said = self.nodes.ask_all(1, |store| {
+        let responses = self.nodes.broadcast(1, |store| {
             let (name, record) = (name.clone(), Arc::clone(&record));
             async move { log_of(&*store)?.append(&name, &record).await }
         });
-        self.nodes.of_majority(OP, Some(name), said.await).map(drop)
+        self.nodes.require_majority(OP, Some(name), responses.await).map(drop)
     }
 
     /// The longest log keeps its order, and the records that it lacks follow.
     async fn records(&self, prefix: &str) -> Result<Vec<String>, BackendError> {
         self.refuse_closed(OP)?;
-        let said = self.nodes.ask_all(1, |store| {
+        let responses = self.nodes.broadcast(1, |store| {
             let prefix = prefix.to_owned();
             async move { log_of(&*store)?.records(&prefix).await }
         });
-        let mut logs = self.nodes.of_readers(OP, said.await)?;
+        let mut logs = self.nodes.require_read_majority(OP, responses.await)?;
         logs.sort_by_key(|log| std::cmp::Reverse(log.len()));
         let mut seen = HashSet::new();
         Ok(logs.into_iter().flatten().filter(|record| seen.insert(record.clone())).collect())

@@ -11,7 +11,7 @@ use leasehold_core::backend::{
 };
 use leasehold_core::{BackendError, ErrorKind, Inspection, LeaseName, Released, events};
 
-use crate::ballot::Desk;
+use crate::ballot::Candidates;
 use crate::nodes::{NAME, Nodes, refusal};
 use crate::quarantine::Quarantine;
 use crate::{identity, join, movable, view};
@@ -33,7 +33,7 @@ pub struct QuorumBackend {
     pub(crate) nodes: Arc<Nodes>,
     pub(crate) found_at_connect: Vec<Finding>,
     pub(crate) is_pinned: bool,
-    desk: Desk,
+    candidates: Candidates,
     profile: Profile,
     is_closed: AtomicBool,
 }
@@ -112,14 +112,14 @@ impl QuorumBackend {
             return Err(refusal(ErrorKind::Unsupported, OP, message));
         }
         let read = |nodes: Arc<Nodes>, node: usize| async move { identity::read(&*nodes.stores[node]).await };
-        let ids = nodes.of_readers(OP, nodes.ask_until(1, read, |_| true).await)?;
+        let ids = nodes.require_read_majority(OP, nodes.broadcast_until(1, read, |_| true).await)?;
         let new = || identity::new_id(&identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl));
         let id = identity::commonest(&ids).cloned().unwrap_or_else(new);
-        let said = nodes.ask_all(1, |store| {
+        let responses = nodes.broadcast(1, |store| {
             let id = id.clone();
             async move { identity::write(&*store, &id).await }
         });
-        nodes.of_majority(OP, None, said.await)?;
+        nodes.require_majority(OP, None, responses.await)?;
         Ok(identity::pin(&id).to_owned())
     }
 
@@ -138,7 +138,7 @@ impl QuorumBackend {
             nodes,
             found_at_connect,
             is_pinned: pin.is_some(),
-            desk: Desk::default(),
+            candidates: Candidates::default(),
             profile,
             is_closed: AtomicBool::new(false),
         })
@@ -148,7 +148,7 @@ impl QuorumBackend {
         if !self.is_closed.load(Ordering::Acquire) {
             return Ok(());
         }
-        // why: nobody is asked any more.
+        // why: nothing was sent.
         Err(refusal(ErrorKind::Closed, op, "the quorum was closed"))
     }
 
@@ -162,12 +162,12 @@ impl QuorumBackend {
             return Ok(());
         }
         let message = "not every node keeps a name taken after its release; nothing was released. Release it at once, or let it expire";
-        // why: nobody has been asked.
+        // why: nothing was sent.
         Err(refusal(ErrorKind::Unsupported, op, message).with_name(name))
     }
 }
 
-/// What a quorum of these stores promises: what all of them do.
+/// The quorum's profile: the guarantees that all of its nodes share.
 fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profile, BackendError> {
     if stores.len() < NODES_MIN {
         let message = format!(
@@ -200,12 +200,12 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
     let profiles = || stores.iter().map(|store| store.profile());
     let longest = |of: fn(&Profile) -> Duration| profiles().map(of).max().unwrap_or_default();
     let all = |is: fn(&Profile) -> bool| profiles().all(is);
-    let kept_max = profiles().map(|p| p.ttl_max).min().unwrap_or_default();
+    let ttl_max = profiles().map(|p| p.ttl_max).min().unwrap_or_default();
     let (ttl_min, margin) = (longest(|p| p.ttl_min), longest(|p| p.margin));
-    if max_ttl < ttl_min || Quarantine::record_lasts(max_ttl, margin) > kept_max {
+    if max_ttl < ttl_min || Quarantine::record_ttl_min(max_ttl, margin) > ttl_max {
         let message = format!(
             "max_ttl, the longest ttl of a quorum, cannot be {max_ttl:?} on these nodes: choose one between {ttl_min:?} and {:?}",
-            kept_max / 5
+            ttl_max / 5
         );
         return Err(join::error(ErrorKind::ConfigInvalid, message));
     }
@@ -223,7 +223,7 @@ fn profile(stores: &[Arc<dyn LeaseBackend>], max_ttl: Duration) -> Result<Profil
     Ok(profile)
 }
 
-/// A waiter polls again before a holder who left and wants to return has yielded for long enough.
+/// Short enough that a waiter polls while a holder that has released, and wants the name again, still yields.
 const PAUSE_MAX: Duration = Duration::from_millis(80);
 
 #[async_trait]
@@ -235,10 +235,11 @@ impl LeaseBackend for QuorumBackend {
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         self.profile.refuse(request)?;
         self.refuse_closed("acquire")?;
-        let held = self.desk.ask(request.owner, &request.holder_info, self.nodes.context.now());
-        let attempt = self.nodes.elect(request, &held).await?;
+        let candidate =
+            self.candidates.begin_attempt(request.owner, &request.holder_info, self.nodes.context.now());
+        let attempt = self.nodes.elect(request, &candidate).await?;
         if let Attempt::Granted(grant) = &attempt {
-            self.desk.granted(request.owner, &held.ballot, grant.token);
+            self.candidates.record_grant(request.owner, &candidate.ballot, grant.token);
         }
         Ok(attempt)
     }
@@ -247,21 +248,22 @@ impl LeaseBackend for QuorumBackend {
         if let Err(closed) = self.refuse_closed("renew") {
             return renewals.iter().map(|_| Err(closed.clone())).collect();
         }
-        self.nodes.renew(&self.desk, renewals).await
+        self.nodes.renew(&self.candidates, renewals).await
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         self.refuse_closed("release")?;
         self.refuse_keep_for("release", request.keep_for, &request.claim.name)?;
-        let (held, is_first) = self.desk.leave(request.claim.owner, self.nodes.context.now());
-        let answers = self.nodes.release(request, &held.ballot).await?;
-        let to_end = is_first && held.token.is_some();
-        Ok(view::released(answers, to_end, self.nodes.stores.len()))
+        let (candidate, was_open) =
+            self.candidates.begin_release(request.claim.owner, self.nodes.context.now());
+        let answers = self.nodes.release(request, &candidate.ballot).await?;
+        let had_grant = was_open && candidate.token.is_some();
+        Ok(view::released(answers, had_grant, self.nodes.stores.len()))
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
         self.refuse_closed("inspect")?;
-        let seen = self.nodes.of_majority("inspect", Some(name), self.nodes.inspect(name).await)?;
+        let seen = self.nodes.require_majority("inspect", Some(name), self.nodes.inspect(name).await)?;
         self.nodes.refuse_unclear_seal("inspect", seen.iter().map(movable::shows_seal))?;
         Ok(view::inspection(name, seen, self.nodes.stores.len()))
     }

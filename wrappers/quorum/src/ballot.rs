@@ -1,8 +1,7 @@
-//! Owner ids at the nodes: which one stands for a holder, and when it may be used again.
+//! Ballots: the owner ID that stands for a holder at the nodes, and when that ID may be reused.
 //!
-//! An id that was released is not asked with again while anything that was sent with it may still arrive: a node that
-//! has not seen the release would answer with the old grant, and the release would end the new one later. Such a holder
-//! goes on under another id.
+//! A released ID is not reused while a request that was sent with it may still arrive. A node that has not seen the release
+//! would return the old vote, and the delayed release would then end the new grant. Such a holder continues under a new ID.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,12 +11,12 @@ use leasehold_core::backend::{BootTime, OwnerId};
 use leasehold_core::{HolderInfo, Token};
 use parking_lot::Mutex;
 
-use crate::view::marked;
+use crate::view::with_owner;
 
-/// What a node's client gave up may reach the node so much later.
-const GIVEN_UP: Duration = Duration::from_secs(60);
+/// The longest time after which an abandoned request may still reach its node.
+const DELIVERY_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// One owner id at the nodes.
+/// The votes under one owner ID, and the calls in flight for them.
 #[derive(Debug)]
 pub(crate) struct Ballot {
     pub(crate) owner: OwnerId,
@@ -26,225 +25,232 @@ pub(crate) struct Ballot {
 
 #[derive(Debug, Default)]
 struct State {
-    /// Until when its holder may believe; the time of the first attempt before that.
-    until: BootTime,
-    is_over: bool,
-    /// Attempts, releases, and what is written back.
-    under_way: usize,
-    is_unclear: bool,
-    taken_late: bool,
-    /// Nodes that keep the name for this id and do not count.
-    dismissed: Vec<usize>,
-    /// Nodes that are just taken again.
+    /// The holder's deadline. Before the first grant, it is the time of the first attempt.
+    valid_until: BootTime,
+    is_closed: bool,
+    /// The acquires, releases and write-backs in flight.
+    in_flight: usize,
+    is_in_doubt: bool,
+    has_late_vote: bool,
+    /// Nodes whose vote for this ID must not count.
+    excluded: Vec<usize>,
+    /// Nodes whose vote is being reacquired.
     repairing: Vec<usize>,
-    countdowns: Vec<Countdown>,
+    ttl_calls: Vec<TtlCall>,
 }
 
-/// A call that starts a countdown when it arrives.
+/// A call that restarts a vote's TTL when it arrives.
 #[derive(Debug)]
-struct Countdown {
+struct TtlCall {
     node: usize,
     ttl: Duration,
-    /// It has arrived by then; none as long as it is under way.
-    by: Option<BootTime>,
+    /// When an abandoned call has arrived at the latest. `None` while it is in flight.
+    arrives_by: Option<BootTime>,
 }
 
 impl Ballot {
-    fn new(owner: OwnerId, until: BootTime) -> Arc<Self> {
-        Arc::new(Ballot { owner, state: Mutex::new(State { until, ..State::default() }) })
+    fn new(owner: OwnerId, valid_until: BootTime) -> Arc<Self> {
+        Arc::new(Ballot { owner, state: Mutex::new(State { valid_until, ..State::default() }) })
     }
 
-    /// Before a call; [`Ballot::answered`] after it.
-    pub(crate) fn sent(&self) {
-        self.state.lock().under_way += 1;
+    /// Registers a call in flight, until [`Ballot::end_call`].
+    pub(crate) fn begin_call(&self) {
+        self.state.lock().in_flight += 1;
     }
 
-    pub(crate) fn answered(&self) {
-        self.state.lock().under_way -= 1;
+    pub(crate) fn end_call(&self) {
+        self.state.lock().in_flight -= 1;
     }
 
-    /// Before a call that starts a countdown of `ttl` at a node; [`Ballot::counted`] after it. How long the node keeps the
-    /// name at least, whatever older call arrives there after this one.
-    pub(crate) fn count(&self, node: usize, ttl: Duration, now: BootTime) -> Duration {
-        let countdowns = &mut self.state.lock().countdowns;
-        countdowns.retain(|older| older.by.is_none_or(|by| now < by));
-        let older = countdowns.iter().filter(|older| older.node == node).map(|older| older.ttl);
+    /// Registers a call that sets `ttl` at a node, until [`Ballot::end_ttl_call`]. Returns the TTL that the vote has at
+    /// least, even if an older call arrives after this one.
+    pub(crate) fn begin_ttl_call(&self, node: usize, ttl: Duration, now: BootTime) -> Duration {
+        let ttl_calls = &mut self.state.lock().ttl_calls;
+        ttl_calls.retain(|older| older.arrives_by.is_none_or(|arrives_by| now < arrives_by));
+        let older = ttl_calls.iter().filter(|older| older.node == node).map(|older| older.ttl);
         let least = older.fold(ttl, Duration::min);
-        countdowns.push(Countdown { node, ttl, by: None });
+        ttl_calls.push(TtlCall { node, ttl, arrives_by: None });
         least
     }
 
-    /// The call was answered, or was given up and may still arrive.
-    pub(crate) fn counted(&self, node: usize, ttl: Duration, is_clear: bool, now: BootTime) {
-        let countdowns = &mut self.state.lock().countdowns;
-        let this = |one: &Countdown| one.node == node && one.ttl == ttl && one.by.is_none();
-        let Some(place) = countdowns.iter().position(this) else { return };
-        countdowns.swap_remove(place);
-        if !is_clear {
-            // One of a kind: a node that never answers is asked again and again.
-            countdowns.retain(|one| one.node != node || one.ttl != ttl || one.by.is_none());
-            countdowns.push(Countdown { node, ttl, by: Some(now + GIVEN_UP) });
+    /// Records that the call has ended. Unless its outcome `is_definite`, it may still arrive.
+    pub(crate) fn end_ttl_call(&self, node: usize, ttl: Duration, is_definite: bool, now: BootTime) {
+        let ttl_calls = &mut self.state.lock().ttl_calls;
+        let this = |one: &TtlCall| one.node == node && one.ttl == ttl && one.arrives_by.is_none();
+        let Some(place) = ttl_calls.iter().position(this) else { return };
+        ttl_calls.swap_remove(place);
+        if !is_definite {
+            // One entry for each node and TTL, because a silent node is called again and again.
+            ttl_calls.retain(|one| one.node != node || one.ttl != ttl || one.arrives_by.is_none());
+            ttl_calls.push(TtlCall { node, ttl, arrives_by: Some(now + DELIVERY_DELAY_MAX) });
         }
     }
 
-    /// Until when its holder may believe.
-    pub(crate) fn until(&self) -> BootTime {
-        self.state.lock().until
+    /// The holder's deadline.
+    pub(crate) fn valid_until(&self) -> BootTime {
+        self.state.lock().valid_until
     }
 
-    /// The name was granted or renewed. Who has left believes nothing any more, and of another client's holder nobody here
-    /// knows more than before.
-    pub(crate) fn believe(&self, until: BootTime) {
+    /// Records the deadline after a grant or a renewal. A closed ballot has none, and that of another client's holder
+    /// stays unknown.
+    pub(crate) fn set_valid_until(&self, valid_until: BootTime) {
         let mut state = self.state.lock();
-        if !state.is_over && state.until != BootTime::MAX {
-            state.until = until;
+        if !state.is_closed && state.valid_until != BootTime::MAX {
+            state.valid_until = valid_until;
         }
     }
 
-    /// From now on whatever a node grants is given back.
-    pub(crate) fn end(&self) {
-        self.state.lock().is_over = true;
+    /// Closes the ballot: votes that arrive from now on are released.
+    pub(crate) fn close(&self) {
+        self.state.lock().is_closed = true;
     }
 
-    /// As [`Ballot::end`], by the holder, who believes no more. Whether there was anything to leave.
-    fn leave(&self, now: BootTime) -> bool {
+    /// As [`Ballot::close`], and also ends the holder's deadline. Returns whether the ballot was open.
+    fn close_by_holder(&self, now: BootTime) -> bool {
         let mut state = self.state.lock();
-        state.until = now;
-        !std::mem::replace(&mut state.is_over, true)
+        state.valid_until = now;
+        !std::mem::replace(&mut state.is_closed, true)
     }
 
-    pub(crate) fn is_over(&self) -> bool {
-        self.state.lock().is_over
+    pub(crate) fn is_closed(&self) -> bool {
+        self.state.lock().is_closed
     }
 
-    /// Something may remain, or arrive later.
-    pub(crate) fn unclear(&self) {
-        self.state.lock().is_unclear = true;
+    /// Records that a vote may remain, or that a call may still arrive.
+    pub(crate) fn mark_in_doubt(&self) {
+        self.state.lock().is_in_doubt = true;
     }
 
-    /// A node granted the name when the time of the attempt was over, or may still do so.
-    pub(crate) fn taken_late(&self) {
-        self.state.lock().taken_late = true;
+    /// Records that a node voted after the deadline, or may still do so.
+    pub(crate) fn mark_late_vote(&self) {
+        self.state.lock().has_late_vote = true;
     }
 
-    /// Whether the nodes that hold the name now have done so since before the deadline: nobody else can have been
-    /// granted it meanwhile.
-    pub(crate) fn is_unbroken(&self, now: BootTime) -> bool {
+    /// Whether all current votes date from before the deadline, so that no other owner can have held the name
+    /// meanwhile.
+    pub(crate) fn is_continuous(&self, now: BootTime) -> bool {
         let state = self.state.lock();
-        now < state.until || (!state.taken_late && state.under_way == 0)
+        now < state.valid_until || (!state.has_late_vote && state.in_flight == 0)
     }
 
-    /// What this node keeps is no vote, until it is gone.
-    pub(crate) fn dismiss(&self, node: usize) {
-        self.state.lock().dismissed.push(node);
+    /// Stops counting this node's vote, until [`Ballot::include`] reports its release.
+    pub(crate) fn exclude(&self, node: usize) {
+        self.state.lock().excluded.push(node);
     }
 
-    pub(crate) fn gone(&self, node: usize) {
-        self.state.lock().dismissed.retain(|one| *one != node);
+    pub(crate) fn include(&self, node: usize) {
+        self.state.lock().excluded.retain(|one| *one != node);
     }
 
-    pub(crate) fn counts(&self, node: usize) -> bool {
-        !self.state.lock().dismissed.contains(&node)
+    pub(crate) fn is_counted(&self, node: usize) -> bool {
+        !self.state.lock().excluded.contains(&node)
     }
 
-    /// Before a free node is taken again; no when that is under way. [`Ballot::repaired`] after it.
-    pub(crate) fn repair(&self, node: usize) -> bool {
+    /// Registers the reacquiring of a vote, until [`Ballot::end_repair`]. Returns false if that is in progress already,
+    /// the node is excluded or the ballot is closed.
+    pub(crate) fn begin_repair(&self, node: usize) -> bool {
         let mut state = self.state.lock();
-        if state.is_over || state.repairing.contains(&node) || state.dismissed.contains(&node) {
+        if state.is_closed || state.repairing.contains(&node) || state.excluded.contains(&node) {
             return false;
         }
         state.repairing.push(node);
         true
     }
 
-    pub(crate) fn repaired(&self, node: usize) {
+    pub(crate) fn end_repair(&self, node: usize) {
         self.state.lock().repairing.retain(|one| *one != node);
     }
 
-    /// Nothing of this id is left anywhere.
+    /// Whether no vote and no call of this ID remains.
     fn is_settled(&self) -> bool {
         let state = self.state.lock();
-        state.is_over && state.under_way == 0 && !state.is_unclear
+        state.is_closed && state.in_flight == 0 && !state.is_in_doubt
     }
 }
 
-/// What is known of a holder.
+/// An owner that holds a name, or is trying to acquire it.
 #[derive(Clone, Debug)]
-pub(crate) struct Held {
+pub(crate) struct Candidate {
     pub(crate) ballot: Arc<Ballot>,
     pub(crate) info: HolderInfo,
-    /// The token that it was granted; none before that.
+    /// The token of its grant, once it has one.
     pub(crate) token: Option<Token>,
 }
 
-/// Entries are looked through once there are so many, and again when they have doubled.
+/// The table is swept when it reaches this size, and again whenever it has doubled.
 const SWEEP_MIN: usize = 1024;
-/// What was not confirmed is remembered so long after the last use.
-const REMEMBERED: Duration = Duration::from_secs(3600);
+/// How long an unsettled ballot is kept after its last use.
+const RETENTION: Duration = Duration::from_secs(3600);
 
-/// The holders of this client, by the owner ids that they were given.
+/// This client's candidates, by the owner IDs in their requests.
 #[derive(Debug, Default)]
-pub(crate) struct Desk(Mutex<Entries>);
+pub(crate) struct Candidates(Mutex<Entries>);
 
 #[derive(Debug, Default)]
 struct Entries {
-    by_owner: HashMap<OwnerId, Held>,
+    by_owner: HashMap<OwnerId, Candidate>,
     sweep_at: usize,
 }
 
 impl Entries {
-    fn insert(&mut self, owner: OwnerId, held: Held, now: BootTime) {
+    fn insert(&mut self, owner: OwnerId, candidate: Candidate, now: BootTime) {
         if self.by_owner.len() >= self.sweep_at.max(SWEEP_MIN) {
-            // Without an entry an owner begins with its own id, which must be clean.
-            let is_clean = |owner, held: &Held| held.ballot.owner == owner && held.ballot.is_settled();
-            self.by_owner
-                .retain(|owner, held| !is_clean(*owner, held) && held.ballot.until() + REMEMBERED > now);
+            // An owner without an entry starts with its own ID, so that ID must be settled.
+            let is_reusable = |owner, candidate: &Candidate| {
+                candidate.ballot.owner == owner && candidate.ballot.is_settled()
+            };
+            self.by_owner.retain(|owner, candidate| {
+                !is_reusable(*owner, candidate) && candidate.ballot.valid_until() + RETENTION > now
+            });
             self.sweep_at = self.by_owner.len() * 2;
         }
-        self.by_owner.insert(owner, held);
+        self.by_owner.insert(owner, candidate);
     }
 }
 
-impl Desk {
-    /// The ballot that an attempt of this owner goes on with, or begins.
-    pub(crate) fn ask(&self, owner: OwnerId, info: &HolderInfo, now: BootTime) -> Held {
+impl Candidates {
+    /// Continues the owner's open ballot, or opens a new one.
+    pub(crate) fn begin_attempt(&self, owner: OwnerId, info: &HolderInfo, now: BootTime) -> Candidate {
         let mut entries = self.0.lock();
         let used = match entries.by_owner.get(&owner) {
-            Some(held) if !held.ballot.is_over() => return held.clone(),
-            Some(held) if held.ballot.owner == owner && held.ballot.is_settled() => owner,
+            Some(candidate) if !candidate.ballot.is_closed() => return candidate.clone(),
+            Some(candidate) if candidate.ballot.owner == owner && candidate.ballot.is_settled() => owner,
             Some(_) => OwnerId::random(),
             None => owner,
         };
-        let held = Held { ballot: Ballot::new(used, now), info: marked(info, owner, used), token: None };
-        entries.insert(owner, held.clone(), now);
-        held
+        let candidate =
+            Candidate { ballot: Ballot::new(used, now), info: with_owner(info, owner, used), token: None };
+        entries.insert(owner, candidate.clone(), now);
+        candidate
     }
 
-    /// What is known of this owner. Another client's has the id that it shows, and nobody here knows until when it
-    /// believes.
-    pub(crate) fn find(&self, owner: OwnerId) -> Held {
-        let unknown =
-            || Held { ballot: Ballot::new(owner, BootTime::MAX), info: HolderInfo::default(), token: None };
+    /// The owner's entry. An owner of another client is assumed to use its own ID, and its deadline is unknown.
+    pub(crate) fn find(&self, owner: OwnerId) -> Candidate {
+        let unknown = || Candidate {
+            ballot: Ballot::new(owner, BootTime::MAX),
+            info: HolderInfo::default(),
+            token: None,
+        };
         self.0.lock().by_owner.get(&owner).cloned().unwrap_or_else(unknown)
     }
 
-    /// As [`Desk::find`], for a release: its id is remembered until everything was answered. With a no this client knows of
-    /// nothing to end: it was refused, or released before.
-    pub(crate) fn leave(&self, owner: OwnerId, now: BootTime) -> (Held, bool) {
-        let held = self.find(owner);
-        let is_first = held.ballot.leave(now);
+    /// As [`Candidates::find`], and closes the ballot, which is kept until it is settled. Also returns whether it was
+    /// open: otherwise the owner was refused or has released before, and this client knows of no grant to end.
+    pub(crate) fn begin_release(&self, owner: OwnerId, now: BootTime) -> (Candidate, bool) {
+        let candidate = self.find(owner);
+        let was_open = candidate.ballot.close_by_holder(now);
         let mut entries = self.0.lock();
         if !entries.by_owner.contains_key(&owner) {
-            entries.insert(owner, held.clone(), now);
+            entries.insert(owner, candidate.clone(), now);
         }
-        (held, is_first)
+        (candidate, was_open)
     }
 
-    /// Remembers what a holder was granted, unless it goes on under another id already.
-    pub(crate) fn granted(&self, owner: OwnerId, ballot: &Arc<Ballot>, token: Token) {
+    /// Records a grant's token, unless the owner has moved on to another ballot.
+    pub(crate) fn record_grant(&self, owner: OwnerId, ballot: &Arc<Ballot>, token: Token) {
         let mut entries = self.0.lock();
-        if let Some(held) = entries.by_owner.get_mut(&owner).filter(|h| Arc::ptr_eq(&h.ballot, ballot)) {
-            held.token = Some(token);
+        if let Some(candidate) = entries.by_owner.get_mut(&owner).filter(|h| Arc::ptr_eq(&h.ballot, ballot)) {
+            candidate.token = Some(token);
         }
     }
 }
@@ -254,50 +260,54 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_is_used_again_only_when_nothing_is_left_of_it() {
-        let (desk, owner, now) = (Desk::default(), OwnerId::random(), BootTime::from_nanos(1));
-        let ask = || desk.ask(owner, &HolderInfo::default(), now).ballot;
-        let first = ask();
+    fn an_id_is_reused_only_when_its_ballot_is_settled() {
+        let (candidates, owner, now) = (Candidates::default(), OwnerId::random(), BootTime::from_nanos(1));
+        let attempt = || candidates.begin_attempt(owner, &HolderInfo::default(), now).ballot;
+        let first = attempt();
         assert_eq!(first.owner, owner);
-        first.sent();
-        assert!(Arc::ptr_eq(&first, &ask()), "the same attempt, asked again");
-        first.end();
-        let second = ask();
-        assert_ne!(second.owner, owner, "a call of the first one is under way");
-        second.end();
-        first.answered();
-        assert_ne!(ask().owner, owner, "nobody knows any more what was sent with it");
+        first.begin_call();
+        assert!(Arc::ptr_eq(&first, &attempt()), "a retry of the same attempt");
+        first.close();
+        let second = attempt();
+        assert_ne!(second.owner, owner, "a call of the first one is in flight");
+        second.close();
+        first.end_call();
+        assert_ne!(attempt().owner, owner, "the first ballot is no longer tracked");
 
         let owner = OwnerId::random();
-        let ask = || desk.ask(owner, &HolderInfo::default(), now).ballot;
-        ask().end();
-        let again = ask();
+        let attempt = || candidates.begin_attempt(owner, &HolderInfo::default(), now).ballot;
+        attempt().close();
+        let again = attempt();
         assert_eq!(again.owner, owner, "everything was answered");
-        again.unclear();
-        again.end();
-        assert_ne!(ask().owner, owner, "a release was not confirmed");
+        again.mark_in_doubt();
+        again.close();
+        assert_ne!(attempt().owner, owner, "a release was not confirmed");
     }
 
     #[test]
-    fn what_is_over_is_forgotten() {
-        let desk = Desk::default();
+    fn settled_ballots_are_swept() {
+        let candidates = Candidates::default();
         for n in 0..10 * SWEEP_MIN as u64 {
             let now = BootTime::from_nanos(n);
-            desk.ask(OwnerId::random(), &HolderInfo::default(), now).ballot.end();
-            desk.leave(OwnerId::random(), now);
+            candidates.begin_attempt(OwnerId::random(), &HolderInfo::default(), now).ballot.close();
+            candidates.begin_release(OwnerId::random(), now);
         }
-        assert!(desk.0.lock().by_owner.len() <= 2 * SWEEP_MIN);
+        assert!(candidates.0.lock().by_owner.len() <= 2 * SWEEP_MIN);
     }
 
     #[test]
-    fn an_older_call_may_shorten_a_countdown() {
+    fn an_older_call_may_shorten_a_ttl() {
         let (at, s) = (|s| BootTime::ZERO + Duration::from_secs(s), Duration::from_secs);
         let ballot = Ballot::new(OwnerId::random(), at(0));
-        assert_eq!(ballot.count(0, s(1), at(0)), s(1));
-        assert_eq!(ballot.count(0, s(30), at(0)), s(1), "the first one may arrive after this one");
-        assert_eq!(ballot.count(1, s(30), at(0)), s(30), "another node");
-        ballot.counted(0, s(1), false, at(5));
-        assert_eq!(ballot.count(0, s(40), at(6)), s(1), "it was given up, and may arrive");
-        assert_eq!(ballot.count(0, s(40), at(5) + GIVEN_UP), s(30), "it has arrived, or never will");
+        assert_eq!(ballot.begin_ttl_call(0, s(1), at(0)), s(1));
+        assert_eq!(ballot.begin_ttl_call(0, s(30), at(0)), s(1), "the first one may arrive after this one");
+        assert_eq!(ballot.begin_ttl_call(1, s(30), at(0)), s(30), "another node");
+        ballot.end_ttl_call(0, s(1), false, at(5));
+        assert_eq!(ballot.begin_ttl_call(0, s(40), at(6)), s(1), "it was abandoned, and may arrive");
+        assert_eq!(
+            ballot.begin_ttl_call(0, s(40), at(5) + DELIVERY_DELAY_MAX),
+            s(30),
+            "it has arrived, or never will"
+        );
     }
 }

@@ -19,18 +19,18 @@ pub const fn majority(nodes: usize) -> usize {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Vote {
     /// No response yet.
-    Awaited,
-    /// It has granted the name to this owner.
-    Mine {
-        /// The token that it issued with the grant.
+    Pending,
+    /// It has voted for this owner.
+    Granted {
+        /// The token that it issued with the vote.
         issued: Token,
         /// Its later grants are larger than this: `issued`, or what this owner has written back since.
         stored: Token,
     },
-    /// It has granted the name to another owner.
-    Held,
+    /// It has voted for another owner.
+    Denied,
     /// It did not respond, or may not vote.
-    Absent,
+    Unavailable,
 }
 
 /// What an attempt does next.
@@ -59,21 +59,21 @@ pub enum Choice {
 /// * Only tokens issued to this owner count, and only nodes that this owner holds can store a token. Raising
 ///   the floor at a node that has already granted its next token does not order the grants.
 pub fn choose(votes: &[Vote], least: Option<Token>) -> Choice {
-    let most = majority(votes.len());
+    let needed = majority(votes.len());
     let count = |wanted: Vote| votes.iter().filter(|vote| **vote == wanted).count();
-    let mine = votes.iter().filter_map(|vote| match vote {
-        Vote::Mine { issued, stored } => Some((*issued, *stored)),
+    let granted = votes.iter().filter_map(|vote| match vote {
+        Vote::Granted { issued, stored } => Some((*issued, *stored)),
         _ => None,
     });
-    let mut issued: Vec<Token> = mine.clone().map(|(issued, _)| issued).collect();
-    if issued.len() + count(Vote::Awaited) < most {
-        let is_absent = count(Vote::Absent) > votes.len() - most;
-        return if is_absent { Choice::Failed } else { Choice::Refused };
+    let mut issued: Vec<Token> = granted.clone().map(|(issued, _)| issued).collect();
+    if issued.len() + count(Vote::Pending) < needed {
+        let is_unavailable = count(Vote::Unavailable) > votes.len() - needed;
+        return if is_unavailable { Choice::Failed } else { Choice::Refused };
     }
     issued.sort_unstable();
-    let Some(&token) = issued.get(most - 1) else { return Choice::Await };
+    let Some(&token) = issued.get(needed - 1) else { return Choice::Await };
     let token = least.map_or(token, |least| least.max(token));
-    if mine.filter(|(_, stored)| *stored >= token).count() >= most {
+    if granted.filter(|(_, stored)| *stored >= token).count() >= needed {
         Choice::Grant(token)
     } else {
         Choice::WriteBack(token)
@@ -85,53 +85,53 @@ pub fn choose(votes: &[Vote], least: Option<Token>) -> Choice {
 /// This is true if a majority has issued nothing above it. Any later grant or raise of the token would have
 /// stored a larger one at a majority.
 pub fn is_unsurpassed(votes: &[Vote], token: Token) -> bool {
-    let below = |vote: &&Vote| matches!(vote, Vote::Mine { issued, .. } if *issued <= token);
+    let below = |vote: &&Vote| matches!(vote, Vote::Granted { issued, .. } if *issued <= token);
     votes.iter().filter(below).count() >= majority(votes.len())
 }
 
 /// Whether a node that issued this token may vote in a quorum of this epoch. A node that has lost its data is
 /// back in the initial epoch, and has lost its votes.
-pub const fn remembers(issued: Token, epoch: u64) -> bool {
+pub const fn is_in_epoch(issued: Token, epoch: u64) -> bool {
     issued.epoch() >= epoch
 }
 
-/// The floor that a node needs before it votes again after a data loss: no majority stores a token above it.
-/// `highest` has the largest token of each *other* node, or `None` for a node that does not respond. Returns
-/// `None` while too few of them are members.
+/// The floor that a node needs before it votes again after a data loss: no majority stores a token above it. `highest`
+/// has the largest token of each *other* node, or `None` for a node that does not respond. Returns `None` while too few
+/// of them are members.
 ///
 /// Read these tokens only after every grant that the node has lost has expired. Until then, an attempt may
 /// count the node's vote and be granted a token that the others have not stored yet. A majority of the others
 /// is needed, because a single node may never have seen the last token.
-pub fn seed(highest: &[Option<Token>], epoch: u64) -> Option<Token> {
-    let members = || highest.iter().flatten().filter(move |token| remembers(**token, epoch));
+pub fn readmission_floor(highest: &[Option<Token>], epoch: u64) -> Option<Token> {
+    let members = || highest.iter().flatten().filter(move |token| is_in_epoch(**token, epoch));
     let is_enough = members().count() >= majority(highest.len() + 1);
     members().max().copied().filter(|_| is_enough)
 }
 
 /// A node's response to a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Told {
+pub enum RenewalVote {
     /// No response yet.
-    Awaited,
+    Pending,
     /// It holds the name for this owner, with this countdown.
     Renewed(Countdown),
     /// It holds nothing for this owner.
     Gone,
     /// It did not respond.
-    Absent,
+    Unavailable,
 }
 
 /// The outcome of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kept {
+pub enum RenewalOutcome {
     /// A majority holds the name for this countdown. Nodes where it is free may be reacquired.
-    For(Countdown),
+    Renewed(Countdown),
     /// A majority can no longer hold the name.
     Lost,
     /// More responses are needed.
     Await,
     /// No majority responds.
-    Unclear,
+    Unknown,
 }
 
 /// Combines the nodes' responses to a renewal. `in_time` is whether the holder's last deadline is still
@@ -139,24 +139,24 @@ pub enum Kept {
 ///
 /// After the deadline, another owner may have held and released the name. Counting a node that is reacquired
 /// only then would revive the old lease, with a token below that owner's.
-pub fn kept(told: &[Told], in_time: bool) -> Kept {
-    let most = majority(told.len());
-    let mut countdowns: Vec<Countdown> = told
+pub fn tally_renewal(votes: &[RenewalVote], in_time: bool) -> RenewalOutcome {
+    let needed = majority(votes.len());
+    let mut countdowns: Vec<Countdown> = votes
         .iter()
-        .filter_map(|told| match told {
-            Told::Renewed(countdown) => Some(*countdown),
+        .filter_map(|vote| match vote {
+            RenewalVote::Renewed(countdown) => Some(*countdown),
             _ => None,
         })
         .collect();
-    // The latest moment at which a majority still holds it. The pairs stay pairs.
+    // The latest moment at which a majority still holds it. Each anchor stays with its own length.
     countdowns.sort_unstable_by_key(|(anchor, length)| std::cmp::Reverse(*anchor + *length));
-    let count = |wanted: Told| told.iter().filter(|told| **told == wanted).count();
-    match countdowns.get(most - 1) {
-        _ if count(Told::Gone) > told.len() - most => Kept::Lost,
-        Some(_) if !in_time => Kept::Lost,
-        Some(countdown) => Kept::For(*countdown),
-        None if count(Told::Awaited) + countdowns.len() < most => Kept::Unclear,
-        None => Kept::Await,
+    let count = |wanted: RenewalVote| votes.iter().filter(|vote| **vote == wanted).count();
+    match countdowns.get(needed - 1) {
+        _ if count(RenewalVote::Gone) > votes.len() - needed => RenewalOutcome::Lost,
+        Some(_) if !in_time => RenewalOutcome::Lost,
+        Some(countdown) => RenewalOutcome::Renewed(*countdown),
+        None if count(RenewalVote::Pending) + countdowns.len() < needed => RenewalOutcome::Unknown,
+        None => RenewalOutcome::Await,
     }
 }
 
@@ -179,10 +179,10 @@ pub enum Membership {
 /// All stores start in epoch 0, and members have been raised above it. Initialising a quorum needs a response
 /// from every node, because an unreachable node may be a member that still has its data.
 pub fn membership(epochs: &[Option<u64>]) -> Membership {
-    let most = majority(epochs.len());
+    let needed = majority(epochs.len());
     let mut answered: Vec<u64> = epochs.iter().copied().flatten().collect();
     answered.sort_unstable_by_key(|epoch| std::cmp::Reverse(*epoch));
-    match (answered.get(most - 1), answered.first()) {
+    match (answered.get(needed - 1), answered.first()) {
         (Some(epoch @ 1..), _) => Membership::Of(*epoch),
         (Some(0), Some(0)) if answered.len() == epochs.len() => Membership::New,
         (Some(0), Some(1..)) if answered.len() == epochs.len() => Membership::Partial,
@@ -200,44 +200,44 @@ mod tests {
         Token::new(n).expect("legal")
     }
 
-    fn mine(issued: u64, stored: u64) -> Vote {
-        Vote::Mine { issued: token(issued), stored: token(stored) }
+    fn granted(issued: u64, stored: u64) -> Vote {
+        Vote::Granted { issued: token(issued), stored: token(stored) }
     }
 
     #[test]
     fn tokens_by_table() {
-        use Vote::{Absent, Awaited, Held};
+        use Vote::{Denied, Pending, Unavailable};
         let (grant, write) = (|n| Choice::Grant(token(n)), |n| Choice::WriteBack(token(n)));
-        let got = |n| mine(n, n);
+        let got = |n| granted(n, n);
         for (votes, least, choice) in [
-            // A majority that agrees needs nobody else.
-            (vec![got(4), got(4), Awaited], 1, grant(4)),
-            (vec![got(4), got(4), Awaited, Awaited, Awaited], 1, Choice::Await),
-            // Where all have granted, the middle one will do, whatever they say.
+            // A majority that agrees is enough.
+            (vec![got(4), got(4), Pending], 1, grant(4)),
+            (vec![got(4), got(4), Pending, Pending, Pending], 1, Choice::Await),
+            // If all have voted, the median is granted, whatever the other tokens are.
             (vec![got(9), got(2), got(5)], 1, grant(5)),
             (vec![got(1), got(2), got(5), got(7), got(7)], 1, grant(5)),
             // Otherwise the largest, once a majority stores it.
-            (vec![got(2), got(5), Held], 1, write(5)),
-            (vec![mine(2, 6), got(5), Held], 1, grant(5)),
-            (vec![got(2), got(5), Awaited], 1, write(5)),
+            (vec![got(2), got(5), Denied], 1, write(5)),
+            (vec![granted(2, 6), got(5), Denied], 1, grant(5)),
+            (vec![got(2), got(5), Pending], 1, write(5)),
             (vec![got(1), got(2), got(3), got(4)], 1, write(3)),
             // A floor is written back as well.
             (vec![got(4), got(4), got(4)], 8, write(8)),
-            (vec![mine(4, 8), mine(4, 9), got(4)], 8, grant(8)),
+            (vec![granted(4, 8), granted(4, 9), got(4)], 8, grant(8)),
             // Votes that were lost on the way.
-            (vec![got(4), Absent, Awaited], 1, Choice::Await),
-            (vec![got(4), Held, Absent], 1, Choice::Refused),
-            (vec![got(4), Absent, Absent], 1, Choice::Failed),
-            (vec![Held, Held, Awaited], 1, Choice::Refused),
-            (vec![Held, Absent, Absent], 1, Choice::Failed),
-            (vec![got(1), got(1), Held, Held, Absent], 1, Choice::Refused),
+            (vec![got(4), Unavailable, Pending], 1, Choice::Await),
+            (vec![got(4), Denied, Unavailable], 1, Choice::Refused),
+            (vec![got(4), Unavailable, Unavailable], 1, Choice::Failed),
+            (vec![Denied, Denied, Pending], 1, Choice::Refused),
+            (vec![Denied, Unavailable, Unavailable], 1, Choice::Failed),
+            (vec![got(1), got(1), Denied, Denied, Unavailable], 1, Choice::Refused),
         ] {
             assert_eq!(choose(&votes, Some(token(least))), choice, "{votes:?}, at least {least}");
         }
     }
 
     proptest! {
-        /// Whoever is granted after another one has the larger token, whichever majorities they had.
+        /// A later grant has the larger token, whichever majorities voted for the two.
         #[test]
         fn tokens_rise_from_majority_to_majority(
             floors in prop::collection::vec(1u64..20, 5),
@@ -246,15 +246,15 @@ mod tests {
         ) {
             let mut floors = floors;
             let mut elect = |nodes: &[usize]| {
-                let mut votes = [Vote::Held; 5];
+                let mut votes = [Vote::Denied; 5];
                 for &node in nodes {
                     floors[node] += 1;
-                    votes[node] = mine(floors[node], floors[node]);
+                    votes[node] = granted(floors[node], floors[node]);
                 }
                 if let Choice::WriteBack(written) = choose(&votes, None) {
                     for &node in nodes {
                         floors[node] = floors[node].max(written.get());
-                        let Vote::Mine { stored, .. } = &mut votes[node] else { panic!("granted") };
+                        let Vote::Granted { stored, .. } = &mut votes[node] else { panic!("granted") };
                         *stored = token(floors[node]);
                     }
                 }
@@ -268,21 +268,21 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_granted_again_until_somebody_exceeds_it() {
+    fn a_token_is_granted_again_until_it_is_surpassed() {
         for (votes, wanted) in [
-            (vec![mine(2, 2), mine(5, 5), mine(9, 9)], true),
-            (vec![mine(5, 5), Vote::Awaited, mine(5, 5)], true),
-            (vec![mine(5, 5), Vote::Awaited, mine(9, 9)], false),
-            (vec![mine(5, 5), Vote::Held, Vote::Held], false),
+            (vec![granted(2, 2), granted(5, 5), granted(9, 9)], true),
+            (vec![granted(5, 5), Vote::Pending, granted(5, 5)], true),
+            (vec![granted(5, 5), Vote::Pending, granted(9, 9)], false),
+            (vec![granted(5, 5), Vote::Denied, Vote::Denied], false),
             // Raised at a majority.
-            (vec![mine(5, 5), mine(8, 8), mine(8, 8)], false),
+            (vec![granted(5, 5), granted(8, 8), granted(8, 8)], false),
         ] {
             assert_eq!(is_unsurpassed(&votes, token(5)), wanted, "{votes:?}");
         }
     }
 
     #[test]
-    fn floors_of_those_who_return_by_table() {
+    fn readmission_floors_by_table() {
         let member = |n| Token::from_parts(1, n).ok();
         for (highest, wanted) in [
             (vec![member(4), member(7)], member(7)),
@@ -294,26 +294,26 @@ mod tests {
             // Of four nodes three are a majority.
             (vec![member(4), member(2), None], None),
         ] {
-            assert_eq!(seed(&highest, 1), wanted, "{highest:?}");
+            assert_eq!(readmission_floor(&highest, 1), wanted, "{highest:?}");
         }
     }
 
     #[test]
     fn renewals_by_table() {
-        use Told::{Absent, Awaited, Gone};
+        use RenewalVote::{Gone, Pending, Unavailable};
         let at = |s| (BootTime::from_nanos(s), Duration::from_nanos(10));
-        let (kept_for, renewed) = (|s| Kept::For(at(s)), |s| Told::Renewed(at(s)));
-        for (told, in_time, wanted) in [
-            (vec![renewed(3), renewed(4), Awaited], true, kept_for(3)),
-            (vec![renewed(3), renewed(4), renewed(9)], true, kept_for(4)),
-            // Too late: the name may have been somebody else's meanwhile.
-            (vec![renewed(3), renewed(4), Gone], false, Kept::Lost),
-            (vec![renewed(3), Gone, Awaited], true, Kept::Await),
-            (vec![Gone, Gone, Awaited], true, Kept::Lost),
-            (vec![renewed(3), Gone, Absent], true, Kept::Unclear),
-            (vec![Absent, Absent, Awaited], true, Kept::Unclear),
+        let (outcome, renewed) = (|s| RenewalOutcome::Renewed(at(s)), |s| RenewalVote::Renewed(at(s)));
+        for (votes, in_time, wanted) in [
+            (vec![renewed(3), renewed(4), Pending], true, outcome(3)),
+            (vec![renewed(3), renewed(4), renewed(9)], true, outcome(4)),
+            // Too late: another owner may have held the name meanwhile.
+            (vec![renewed(3), renewed(4), Gone], false, RenewalOutcome::Lost),
+            (vec![renewed(3), Gone, Pending], true, RenewalOutcome::Await),
+            (vec![Gone, Gone, Pending], true, RenewalOutcome::Lost),
+            (vec![renewed(3), Gone, Unavailable], true, RenewalOutcome::Unknown),
+            (vec![Unavailable, Unavailable, Pending], true, RenewalOutcome::Unknown),
         ] {
-            assert_eq!(kept(&told, in_time), wanted, "{told:?}, in time: {in_time}");
+            assert_eq!(tally_renewal(&votes, in_time), wanted, "{votes:?}, in time: {in_time}");
         }
     }
 
@@ -324,7 +324,7 @@ mod tests {
             (vec![Some(0), Some(1), Some(3)], Membership::Of(1)),
             (vec![Some(1), None, Some(1)], Membership::Of(1)),
             (vec![Some(0), Some(0), Some(0)], Membership::New),
-            // The one that does not answer may remember.
+            // The silent node may still have its data.
             (vec![Some(0), Some(0), None], Membership::Unknown),
             (vec![Some(0), Some(0), Some(1)], Membership::Partial),
             (vec![Some(1), None, None], Membership::Unknown),

@@ -1,4 +1,4 @@
-//! One attempt at a name: all nodes are asked at once, and a majority grants it.
+//! One attempt to acquire a name: request the votes of all nodes at once, and grant it if a majority agrees.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,64 +6,64 @@ use std::time::Duration;
 use leasehold_core::backend::{AcquireRequest, Attempt, BootTime, Grant, RenewAnswer, Renewal};
 use leasehold_core::{BackendError, Contention, Effect, ErrorKind, Token, TokenError};
 
-use crate::ballot::Held;
+use crate::ballot::Candidate;
 use crate::decide::{Choice, Vote, choose, is_unsurpassed, majority};
 use crate::movable::blocks_majority;
-use crate::nodes::{Answers, DECIDING_AWAITED, NAME, Nodes, STRAGGLERS, is_free};
+use crate::nodes::{DECIDING_GRACE, GRACE_MIN, Inbox, NAME, Nodes, holds_no_vote};
 use crate::view;
 
-/// When a majority has issued tokens that do not agree, the others are awaited for this part of the time until then:
-/// all together agree without another round trip.
-const OTHERS_AWAITED: u32 = 4;
-/// After a split vote, the deciding nodes are awaited for so many times as long as the majority took. They may be dead,
-/// and the votes of this attempt block everybody meanwhile.
-const SPLIT_AWAITED: u32 = 4;
-/// How long an owner that asks again for a longer ttl waits for the nodes that can grant all of it. They may be dead.
-const WHOLE_TTL_AWAITED: Duration = Duration::from_secs(1);
-/// The nodes are asked for a token of a time that is so far ahead of this client's clock, and mostly of theirs: they all
-/// issue the same one. So one round trip is enough, and a majority can tell the holder's token.
-const TOKEN_AHEAD: Duration = Duration::from_secs(1);
-/// What is written back is so far ahead of the nodes' clocks that they store this very token.
-const AHEAD: Duration = Duration::from_millis(1);
-/// And no further: a node that begins anew has nothing but its clock to exceed it by.
-const AHEAD_MAX: Duration = Duration::from_millis(100);
+/// If a majority's tokens differ, the grace period is the time so far divided by this. The votes of all nodes decide
+/// the token without a write-back.
+const WRITE_BACK_GRACE_DIVISOR: u32 = 4;
+/// After a split vote, the grace period is this multiple of the time that the majority took. It is bounded because the
+/// deciding nodes may be dead, and this attempt's votes block all others meanwhile.
+const SPLIT_GRACE_FACTOR: u32 = 4;
+/// How long a repeated acquire with a longer TTL waits for the nodes that can grant all of it. They may be dead.
+const FULL_TTL_GRACE: Duration = Duration::from_secs(1);
+/// The proposed token time is this far ahead of the client's clock, and so usually of the nodes' clocks. They then
+/// issue the same token: one round trip is enough, and any majority shows the holder's token.
+const TOKEN_TIME_LEAD: Duration = Duration::from_secs(1);
+/// A written-back token is at least this far ahead of the nodes' clocks, so that they store exactly that token.
+const WRITE_BACK_LEAD_MIN: Duration = Duration::from_millis(1);
+/// And at most this far, because an emptied node can exceed the token only by its clock.
+const WRITE_BACK_LEAD_MAX: Duration = Duration::from_millis(100);
 
-/// What a node has said.
-enum Said {
-    Asked(Result<Attempt, BackendError>),
-    WrittenBack(Token, Result<RenewAnswer, BackendError>),
+/// A node's response during an attempt.
+enum Response {
+    Acquire(Result<Attempt, BackendError>),
+    WriteBack(Token, Result<RenewAnswer, BackendError>),
 }
 
-/// An attempt under way.
+/// An attempt in progress.
 struct Election<'a> {
     nodes: &'a Arc<Nodes>,
     request: &'a AcquireRequest,
-    held: &'a Held,
+    candidate: &'a Candidate,
     votes: Vec<Vote>,
-    /// How long each node keeps the name at least.
-    kept_for: Vec<Duration>,
-    /// Nodes that hold nothing of this owner.
-    free: Vec<bool>,
-    seen: Vec<Contention>,
+    /// The TTL that each node's vote has at least.
+    ttls: Vec<Duration>,
+    /// Whether each node certainly holds no vote for this owner.
+    no_vote: Vec<bool>,
+    refusals: Vec<Contention>,
     errors: Vec<(usize, BackendError)>,
 }
 
 impl Nodes {
-    /// Asks all nodes for the name. What they have granted is given back when it is not enough.
+    /// Requests the votes of all nodes, and releases them if the name is refused.
     pub(crate) async fn elect(
         self: &Arc<Self>,
         request: &AcquireRequest,
-        held: &Held,
+        candidate: &Candidate,
     ) -> Result<Attempt, BackendError> {
         let count = self.stores.len();
         let election = Election {
             nodes: self,
             request,
-            held,
-            votes: vec![Vote::Awaited; count],
-            kept_for: vec![request.store_ttl; count],
-            free: vec![false; count],
-            seen: Vec::new(),
+            candidate,
+            votes: vec![Vote::Pending; count],
+            ttls: vec![request.store_ttl; count],
+            no_vote: vec![false; count],
+            refusals: Vec::new(),
             errors: Vec::new(),
         };
         election.run().await
@@ -78,107 +78,114 @@ fn above(floor: Token) -> Result<Token, TokenError> {
 impl Election<'_> {
     async fn run(mut self) -> Result<Attempt, BackendError> {
         let (nodes, request) = (self.nodes, self.request);
-        // A floor is written back: a node that has forgotten its epoch would hide that behind the floor's.
+        // The floor is written back, not sent: a node that has lost its data would issue a token of the floor's epoch,
+        // and hide the loss.
         let mut least = match request.token_floor.map(above).transpose() {
             Ok(least) => least,
-            // why: nobody has been asked.
+            // why: nothing was sent.
             Err(error) => {
                 return Err(self.error(ErrorKind::TokenRegression, Effect::None, error.to_string()));
             }
         };
-        // Counted from before the first request, and looked at last (I3).
-        let give_up = nodes.until((request.sent_at, request.store_ttl));
-        let (send, mut answers) = Answers::new(&nodes.context);
-        let mut ask = request.clone();
-        (ask.owner, ask.token_floor) = (self.held.ballot.owner, None);
-        ask.holder_info = self.held.info.clone();
-        ask.token_time_us =
-            nodes.context.clock().unix_micros().saturating_add(TOKEN_AHEAD.as_micros() as u64);
+        // Counted from before the first request, and checked last (I3).
+        let deadline = nodes.valid_until((request.sent_at, request.store_ttl));
+        let (send, mut inbox) = Inbox::new(&nodes.context);
+        let mut vote_request = request.clone();
+        (vote_request.owner, vote_request.token_floor) = (self.candidate.ballot.owner, None);
+        vote_request.holder_info = self.candidate.info.clone();
+        vote_request.token_time_us =
+            nodes.context.clock().unix_micros().saturating_add(TOKEN_TIME_LEAD.as_micros() as u64);
         for node in 0..self.votes.len() {
-            self.kept_for[node] =
-                nodes.ask_for(node, &ask, &self.held.ballot, give_up, Said::Asked, send.clone());
+            self.ttls[node] = nodes.request_vote(
+                node,
+                &vote_request,
+                &self.candidate.ballot,
+                deadline,
+                Response::Acquire,
+                send.clone(),
+            );
         }
-        // Asked again, an owner is granted the same token.
-        let mut before = self.held.token.filter(|token| request.token_floor < Some(*token));
-        let (mut others_until, mut told_until, mut split_until) = (None, None, None);
-        let deciding = DECIDING_AWAITED.min(request.store_ttl / 2);
+        // A repeated acquire gets the same token.
+        let mut previous = self.candidate.token.filter(|token| request.token_floor < Some(*token));
+        let (mut write_back_at, mut refuse_at, mut split_ends) = (None, None, None);
+        let deciding_grace = DECIDING_GRACE.min(request.store_ttl / 2);
         let mut written = vec![false; self.votes.len()];
         loop {
-            while let Some((node, said)) = answers.ready() {
-                self.hear(node, said);
+            while let Some((node, response)) = inbox.ready() {
+                self.record(node, response);
             }
-            let mut until = give_up;
-            let choice = match before.filter(|token| is_unsurpassed(&self.votes, *token)) {
+            let mut until = deadline;
+            let choice = match previous.filter(|token| is_unsurpassed(&self.votes, *token)) {
                 Some(token) => Choice::Grant(token),
                 None => choose(&self.votes, least),
             };
             match choice {
                 Choice::Grant(token) => {
-                    if let Some(end) = self.awaits_whole_ttl() {
-                        until = end.min(give_up);
+                    if let Some(end) = self.full_ttl_grace_end() {
+                        until = end.min(deadline);
                     } else if let Some(grant) = self.grant(token) {
-                        // These have missed the reopening of the quorum.
-                        self.sealed().for_each(|node| nodes.look_after(node));
+                        // These nodes have missed the raise that unsealed the quorum.
+                        self.sealed().for_each(|node| nodes.spawn_readmission(node));
                         return Ok(Attempt::Granted(grant));
                     }
                 }
                 Choice::Refused | Choice::Failed => {
                     let now = nodes.context.now();
-                    let patience = now.since(request.sent_at).max(STRAGGLERS);
-                    let mut told_until = *told_until.get_or_insert(now + patience);
+                    let grace = now.since(request.sent_at).max(GRACE_MIN);
+                    let mut refuse_at = *refuse_at.get_or_insert(now + grace);
                     if self.awaits_holder() || self.awaits_seal() {
-                        told_until = told_until + deciding;
+                        refuse_at = refuse_at + deciding_grace;
                     }
-                    if now >= told_until || !self.votes.contains(&Vote::Awaited) {
-                        let is_told = choice == Choice::Refused && !self.may_hold();
-                        return if is_told { Ok(self.refused()) } else { Err(self.failed()) };
+                    if now >= refuse_at || !self.votes.contains(&Vote::Pending) {
+                        let is_refused = choice == Choice::Refused && !self.may_hold();
+                        return if is_refused { Ok(self.refused()) } else { Err(self.failed()) };
                     }
-                    // Who has nothing here may ask again under the same id, and an error that all nodes give is one with
-                    // a known effect.
-                    until = told_until.min(give_up);
+                    // Wait for the rest: an owner without votes can retry under the same ID, and an error that all
+                    // nodes return has a known effect.
+                    until = refuse_at.min(deadline);
                 }
                 Choice::WriteBack(token) => {
                     let now = nodes.context.now();
                     let took = now.since(request.sent_at);
                     // The others may yet confirm the token that this owner has.
-                    let least_wait = if before.is_some() { deciding } else { STRAGGLERS };
-                    let others_until =
-                        *others_until.get_or_insert(now + (took / OTHERS_AWAITED).max(least_wait));
-                    if now >= others_until || !self.votes.contains(&Vote::Awaited) {
-                        // From now on the nodes' tokens tell nothing of the one before.
-                        before = None;
+                    let grace_min = if previous.is_some() { deciding_grace } else { GRACE_MIN };
+                    let write_back_at =
+                        *write_back_at.get_or_insert(now + (took / WRITE_BACK_GRACE_DIVISOR).max(grace_min));
+                    if now >= write_back_at || !self.votes.contains(&Vote::Pending) {
+                        // After a write-back, the nodes' tokens cannot confirm the previous one.
+                        previous = None;
                         if !written.contains(&true) {
                             least = Some(self.ahead(token, took).map_err(|e| self.no_token(e))?);
                         }
                         let token = least.unwrap_or(token);
                         for (node, vote) in self.votes.iter().enumerate() {
-                            let is_below = matches!(vote, Vote::Mine { stored, .. } if *stored < token);
+                            let is_below = matches!(vote, Vote::Granted { stored, .. } if *stored < token);
                             if is_below && !std::mem::replace(&mut written[node], true) {
                                 self.write_back(node, token, send.clone());
                             }
                         }
                     } else {
-                        until = others_until.min(give_up);
+                        until = write_back_at.min(deadline);
                     }
                 }
                 Choice::Await if self.is_split() => {
                     let now = nodes.context.now();
-                    let patience = (now.since(request.sent_at) * SPLIT_AWAITED).max(DECIDING_AWAITED);
-                    let split_until = *split_until.get_or_insert(now + patience);
-                    if now >= split_until {
+                    let grace = (now.since(request.sent_at) * SPLIT_GRACE_FACTOR).max(DECIDING_GRACE);
+                    let split_ends = *split_ends.get_or_insert(now + grace);
+                    if now >= split_ends {
                         return Ok(self.refused());
                     }
-                    until = split_until.min(give_up);
+                    until = split_ends.min(deadline);
                 }
                 Choice::Await => {}
             }
-            if nodes.context.now() >= give_up {
+            if nodes.context.now() >= deadline {
                 return Err(self.too_late());
             }
-            match answers.next_by(until).await {
-                Some((node, said)) => self.hear(node, said),
+            match inbox.next_by(until).await {
+                Some((node, response)) => self.record(node, response),
                 None if nodes.context.now() < until => {
-                    self.take_back();
+                    self.abort();
                     let message = "the watchdog has stopped: no request was completed";
                     return Err(self.error(ErrorKind::Closed, Effect::Unknown, message));
                 }
@@ -187,57 +194,62 @@ impl Election<'_> {
         }
     }
 
-    /// How long a majority keeps the name at least. A node counts for a shorter ttl while an earlier call to it is under way.
-    fn kept_by_majority(&self) -> Option<Duration> {
-        let mine =
-            self.votes.iter().zip(&self.kept_for).filter(|(vote, _)| matches!(vote, Vote::Mine { .. }));
-        let mut kept_for: Vec<Duration> = mine.map(|(_, kept_for)| *kept_for).collect();
-        kept_for.sort_unstable_by_key(|kept_for| std::cmp::Reverse(*kept_for));
-        kept_for.get(majority(self.votes.len()) - 1).copied()
+    /// The TTL that a majority's votes have at least. A vote counts for a shorter TTL while an earlier call to its node
+    /// is in flight.
+    fn majority_ttl(&self) -> Option<Duration> {
+        let granted =
+            self.votes.iter().zip(&self.ttls).filter(|(vote, _)| matches!(vote, Vote::Granted { .. }));
+        let mut ttls: Vec<Duration> = granted.map(|(_, ttl)| *ttl).collect();
+        ttls.sort_unstable_by_key(|ttl| std::cmp::Reverse(*ttl));
+        ttls.get(majority(self.votes.len()) - 1).copied()
     }
 
-    /// Until when to wait for the remaining nodes, if they could complete a majority for the whole ttl.
-    fn awaits_whole_ttl(&self) -> Option<BootTime> {
-        if !self.votes.contains(&Vote::Awaited) {
+    /// The end of the grace period, if the remaining nodes could complete a majority for the full TTL.
+    fn full_ttl_grace_end(&self) -> Option<BootTime> {
+        if !self.votes.contains(&Vote::Pending) {
             return None;
         }
-        let short = self.kept_by_majority().filter(|ttl| *ttl < self.request.store_ttl)?;
-        let end = self.request.sent_at + WHOLE_TTL_AWAITED.min(short / 2);
+        let short = self.majority_ttl().filter(|ttl| *ttl < self.request.store_ttl)?;
+        let end = self.request.sent_at + FULL_TTL_GRACE.min(short / 2);
         (self.nodes.context.now() < end).then_some(end)
     }
 
-    /// The grant, if its time is not over: counted as long as a majority keeps the name.
+    /// The grant with the majority's TTL, unless its deadline has passed.
     fn grant(&self, token: Token) -> Option<Grant> {
         let mut grant = Grant::of(self.request, token);
-        grant.ttl = self.kept_by_majority()?;
-        let until = self.nodes.until((grant.anchor, grant.ttl));
+        grant.ttl = self.majority_ttl()?;
+        let until = self.nodes.valid_until((grant.anchor, grant.ttl));
         if self.nodes.context.now() >= until {
             return None;
         }
-        self.held.ballot.believe(until);
+        self.candidate.ballot.set_valid_until(until);
         Some(grant)
     }
 
-    /// Whether the holder of an earlier grant may still be right to believe in it: others do not have a majority.
+    /// Whether an earlier grant of this owner may still be valid: its deadline is ahead, and other owners' votes do not
+    /// rule out a majority.
     fn may_hold(&self) -> bool {
-        let others = self.votes.iter().filter(|vote| **vote == Vote::Held).count();
-        let is_believed = self.held.token.is_some() && self.nodes.context.now() < self.held.ballot.until();
-        is_believed && others <= self.votes.len() - majority(self.votes.len())
+        let others = self.votes.iter().filter(|vote| **vote == Vote::Denied).count();
+        let is_valid =
+            self.candidate.token.is_some() && self.nodes.context.now() < self.candidate.ballot.valid_until();
+        is_valid && others <= self.votes.len() - majority(self.votes.len())
     }
 
-    /// Whether a majority has voted, partly for somebody else, on a name that this owner does not hold yet.
+    /// Whether a majority has voted, partly for other owners, on a name that this owner does not hold yet.
     fn is_split(&self) -> bool {
-        let cast = self.votes.iter().filter(|vote| matches!(vote, Vote::Mine { .. } | Vote::Held));
-        cast.count() >= majority(self.votes.len()) && self.votes.contains(&Vote::Held) && !self.may_hold()
+        let cast = self.votes.iter().filter(|vote| matches!(vote, Vote::Granted { .. } | Vote::Denied));
+        cast.count() >= majority(self.votes.len()) && self.votes.contains(&Vote::Denied) && !self.may_hold()
     }
 
-    /// Whether only the remaining nodes can tell the holder or its token, and waiting for them keeps no vote from others.
+    /// Whether only the remaining nodes can identify the holder or its token, and this attempt has no vote that would
+    /// block others while it waits.
     fn awaits_holder(&self) -> bool {
-        let has_vote = self.votes.iter().any(|vote| matches!(vote, Vote::Mine { .. }));
+        let has_vote = self.votes.iter().any(|vote| matches!(vote, Vote::Granted { .. }));
         // Nodes that are down make a refusal certain before a majority has shown the holder.
-        let awaited = self.votes.iter().filter(|vote| **vote == Vote::Awaited).count();
-        let missing = majority(self.votes.len()).saturating_sub(self.seen.len());
-        !has_vote && ((1..=awaited).contains(&missing) || view::tokens_differ(&self.seen, self.votes.len()))
+        let pending = self.votes.iter().filter(|vote| **vote == Vote::Pending).count();
+        let missing = majority(self.votes.len()).saturating_sub(self.refusals.len());
+        !has_vote
+            && ((1..=pending).contains(&missing) || view::tokens_differ(&self.refusals, self.votes.len()))
     }
 
     /// The nodes that have no token left.
@@ -254,82 +266,89 @@ impl Election<'_> {
         sealed > 0 && !blocks_majority(sealed, self.votes.len())
     }
 
-    fn hear(&mut self, node: usize, said: Said) {
-        let vote = match said {
-            Said::Asked(answer) => {
-                self.free[node] = is_free(&answer);
+    fn record(&mut self, node: usize, response: Response) {
+        let vote = match response {
+            Response::Acquire(answer) => {
+                self.no_vote[node] = holds_no_vote(&answer);
                 match answer {
-                    Ok(Attempt::Granted(grant)) => Vote::Mine { issued: grant.token, stored: grant.token },
+                    Ok(Attempt::Granted(grant)) => Vote::Granted { issued: grant.token, stored: grant.token },
                     Ok(Attempt::Held(contention)) => {
-                        self.seen.push(contention);
-                        Vote::Held
+                        self.refusals.push(contention);
+                        Vote::Denied
                     }
-                    Err(error) => self.absent(node, error),
+                    Err(error) => self.record_error(node, error),
                 }
             }
-            Said::WrittenBack(token, answer) => match (answer, self.votes[node]) {
-                (Ok(RenewAnswer::Renewed { .. }), Vote::Mine { issued, stored }) => {
-                    Vote::Mine { issued, stored: stored.max(token) }
+            Response::WriteBack(token, answer) => match (answer, self.votes[node]) {
+                (Ok(RenewAnswer::Renewed { .. }), Vote::Granted { issued, stored }) => {
+                    Vote::Granted { issued, stored: stored.max(token) }
                 }
-                (Ok(_), _) => Vote::Held,
-                (Err(error), _) => self.absent(node, error),
+                (Ok(_), _) => Vote::Denied,
+                (Err(error), _) => self.record_error(node, error),
             },
         };
         self.votes[node] = vote;
     }
 
-    fn absent(&mut self, node: usize, error: BackendError) -> Vote {
+    fn record_error(&mut self, node: usize, error: BackendError) -> Vote {
         self.errors.push((node, error));
-        Vote::Absent
+        Vote::Unavailable
     }
 
-    /// A token from `token` on that no node's clock will have passed when it arrives.
+    /// A token of at least `token` that no node's clock will have passed when it arrives.
     fn ahead(&self, token: Token, took: Duration) -> Result<Token, TokenError> {
         let issued = self.votes.iter().filter_map(|vote| match vote {
-            Vote::Mine { issued, .. } => Some(*issued),
+            Vote::Granted { issued, .. } => Some(*issued),
             _ => None,
         });
         let Some(highest) = issued.max() else { return Ok(token) };
-        let micros = u64::try_from((took * 2).min(AHEAD_MAX).max(AHEAD).as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from((took * 2).min(WRITE_BACK_LEAD_MAX).max(WRITE_BACK_LEAD_MIN).as_micros())
+            .unwrap_or(u64::MAX);
         let ahead = Token::next(Some(highest), highest.native().saturating_add(micros), None)?;
         Ok(token.max(ahead))
     }
 
-    /// Has a node store `token`, if it still holds the name for this owner.
-    fn write_back(&self, node: usize, token: Token, send: tokio::sync::mpsc::UnboundedSender<(usize, Said)>) {
+    /// Writes `token` to a node, if that still holds this owner's vote.
+    fn write_back(
+        &self,
+        node: usize,
+        token: Token,
+        send: tokio::sync::mpsc::UnboundedSender<(usize, Response)>,
+    ) {
         let mut claim = self.request.claim();
-        claim.owner = self.held.ballot.owner;
+        claim.owner = self.candidate.ballot.owner;
         let mut renewal = Renewal::new(claim, self.request.store_ttl, self.nodes.context.now());
         renewal.token_floor = Token::new(token.get() - 1).ok();
-        self.nodes.renew_at(node, renewal, &self.held.ballot, async move |answer| {
-            // Nobody listens any more when a majority was enough.
-            let _ = send.send((node, Said::WrittenBack(token, answer)));
+        self.nodes.spawn_renewal(node, renewal, &self.candidate.ballot, async move |answer| {
+            // The receiver is gone if a majority was enough.
+            let _ = send.send((node, Response::WriteBack(token, answer)));
         });
     }
 
-    fn take_back(&self) {
-        self.nodes.take_back(&self.request.name, &self.held.ballot, |node| self.free[node]);
+    fn abort(&self) {
+        self.nodes.abort_ballot(&self.request.name, &self.candidate.ballot, |node| self.no_vote[node]);
     }
 
     fn refused(mut self) -> Attempt {
-        self.take_back();
-        let mine = self.votes.iter().filter(|vote| matches!(vote, Vote::Mine { .. })).count();
-        Attempt::Held(view::contention(std::mem::take(&mut self.seen), mine, self.votes.len()))
+        self.abort();
+        let granted = self.votes.iter().filter(|vote| matches!(vote, Vote::Granted { .. })).count();
+        Attempt::Held(view::contention(std::mem::take(&mut self.refusals), granted, self.votes.len()))
     }
 
-    /// What some have granted, or may have, is left to the owner, who asks again or releases.
+    /// Votes that were or may have been cast are left to the owner, which retries or releases.
     fn failed(self) -> BackendError {
         let error = self.nodes.no_majority("acquire", Some(&self.request.name), &self.errors);
-        let is_free = self.votes.iter().zip(&self.free).all(|(vote, free)| *free && *vote != Vote::Awaited);
-        if !is_free && error.kind() == ErrorKind::TokenRegression {
+        let has_no_votes =
+            self.votes.iter().zip(&self.no_vote).all(|(vote, no_vote)| *no_vote && *vote != Vote::Pending);
+        if !has_no_votes && error.kind() == ErrorKind::TokenRegression {
             // No retry can use the votes of unsealed nodes.
-            self.take_back();
+            self.abort();
         }
-        if is_free { error } else { error.with_unknown_effect() }
+        if has_no_votes { error } else { error.with_unknown_effect() }
     }
 
     fn too_late(self) -> BackendError {
-        self.take_back();
+        self.abort();
         let message = format!(
             "no majority of the {} nodes has granted the name within its TTL of {:?}; the votes were released",
             self.votes.len(),
@@ -339,7 +358,7 @@ impl Election<'_> {
     }
 
     fn no_token(&self, error: TokenError) -> BackendError {
-        self.take_back();
+        self.abort();
         self.error(ErrorKind::TokenRegression, Effect::Unknown, error.to_string())
     }
 

@@ -1,4 +1,4 @@
-//! What `leasehold doctor` says of a quorum. It works while a minority is out, so nothing else would tell an operator.
+//! The checks of `leasehold doctor`. A quorum works while a minority is down, so nothing else would alert an operator.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Nodes {
                 None => Ok(None),
             }
         };
-        self.ask_until(1, ask, |_| true).await.into_iter().filter_map(|said| said?.ok()?).min()
+        self.broadcast_until(1, ask, |_| true).await.into_iter().filter_map(|response| response?.ok()?).min()
     }
 }
 
@@ -72,10 +72,10 @@ impl Examine for QuorumBackend {
             };
             Ok((nodes.check_member(node).await.err(), findings))
         };
-        let said = self.nodes.ask_until(1, examine, |_| true).await;
-        let (count, mut found, mut of_nodes) = (said.len(), Vec::new(), Vec::new());
-        for (node, said) in (1..).zip(said) {
-            let why = match said {
+        let responses = self.nodes.broadcast_until(1, examine, |_| true).await;
+        let (count, mut found, mut of_nodes) = (responses.len(), Vec::new(), Vec::new());
+        for (node, response) in (1..).zip(responses) {
+            let why = match response {
                 None => Some("it does not respond".to_owned()),
                 Some(Err(error)) => Some(error.message().to_owned()),
                 Some(Ok((out, findings))) => {

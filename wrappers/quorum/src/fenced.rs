@@ -12,11 +12,11 @@
 //! A sealed quorum grants no internal lease, but a migration still writes its record there. Rounds are then *drawn*: above the
 //! last one, with random low bits, in a range that no clock reaches. The leases of a later epoch outnumber them again.
 //!
-//! # What can go wrong, and where it is handled
+//! # Failure cases
 //! * A writer stalls beyond its internal lease: the promises of the next round refuse it.
 //! * A write reaches a minority: the next round adopts it or discards it for good. It cannot appear after a later
 //!   holder has advanced the mark.
-//! * A node loses its data: its answers do not count ([`Nodes::as_member`]), no round outlasts its quarantine, and it
+//! * A node loses its data: its responses do not count ([`Nodes::as_member`]), no round outlasts its quarantine, and it
 //!   receives every register before it votes again ([`Nodes::restore`]).
 
 use std::collections::BTreeSet;
@@ -31,20 +31,20 @@ use leasehold_core::backend::{
 use leasehold_core::{BackendError, Effect, ErrorKind, LeaseName, Stale, Token};
 
 use crate::backend::QuorumBackend;
-use crate::ballot::Desk;
+use crate::ballot::Candidates;
 use crate::decide::majority;
 use crate::identity;
 use crate::movable::names_on;
-use crate::nodes::{NAME, Nodes, Said, refusal};
+use crate::nodes::{NAME, Nodes, Responses, refusal};
 use crate::snapshot::{self, Replica, Snapshot, Versioned};
 use crate::view::{RESERVED, reserved};
 
 const OP: &str = "fence";
-/// The ttl of the internal lease: a writer that dies delays others for so long.
+/// The TTL of the internal lease, and so the longest delay that a dead writer causes.
 const ROUND_TTL: Duration = Duration::from_secs(2);
 /// The longest wait for the internal lease: several writers in a row may die.
 const WAIT_MAX: Duration = Duration::from_secs(10);
-/// Names share so many internal leases, which bounds the records that these leave behind.
+/// Names share this many internal leases, which bounds the records that these leave behind.
 const STRIPES: u32 = 251;
 /// Names that are restored concurrently.
 const RESTORED_AT_ONCE: usize = 16;
@@ -79,7 +79,7 @@ pub(crate) fn values_of(store: &dyn LeaseBackend) -> Option<&dyn FencedStore> {
     facets.movable.and(facets.fenced)
 }
 
-/// A node's floor of all names, as a name shows it that is never acquired.
+/// A node's floor for all names, read from a name that is never acquired.
 pub(crate) async fn floor_of(store: &dyn LeaseBackend) -> Result<Token, BackendError> {
     Ok(store.inspect(&reserved("epoch")?).await?.token_floor.unwrap_or(Token::FIRST))
 }
@@ -94,11 +94,11 @@ fn unchanged(cause: BackendError) -> BackendError {
     error(cause.kind(), cause.message()).with_source(cause)
 }
 
-/// Whether a round has failed for a passing reason, and a repetition cannot apply its change twice.
+/// Whether a round has failed transiently, and a retry cannot apply its change twice.
 fn is_repeatable(result: &Result<Committed, BackendError>, change: Option<(FencedWrite<'_>, Token)>) -> bool {
     result.as_ref().is_err_and(|e| {
-        let is_passing = matches!(e.kind(), ErrorKind::Unavailable | ErrorKind::TokenRegression);
-        is_passing && (e.effect() == Effect::None || change.is_none())
+        let is_transient = matches!(e.kind(), ErrorKind::Unavailable | ErrorKind::TokenRegression);
+        is_transient && (e.effect() == Effect::None || change.is_none())
     })
 }
 
@@ -110,7 +110,7 @@ fn draw(highest: Token) -> Result<Token, BackendError> {
     round.map_err(|_| error(ErrorKind::Other, "this sealed quorum accepts no more writes under this name"))
 }
 
-/// The place of the copy that a majority stores.
+/// The index of the copy that a majority stores.
 fn committed<'a>(copies: impl Iterator<Item = &'a Versioned> + Clone, nodes: usize) -> Option<usize> {
     let stored_by = |round| copies.clone().filter(|(other, _)| *other == round).count();
     copies.clone().position(|(round, _)| stored_by(*round) >= majority(nodes))
@@ -142,10 +142,10 @@ impl Nodes {
     }
 
     pub(crate) async fn check_member(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
-        self.refuse_outsider(node, floor_of(&*self.stores[node]).await?).await
+        self.check_voter(node, floor_of(&*self.stores[node]).await?).await
     }
 
-    /// Refuses answers so old that their node may have lost its data and been readmitted since.
+    /// Refuses responses so old that their node may have lost its data and been readmitted since.
     fn refuse_outdated(&self, began: BootTime) -> Result<(), BackendError> {
         if self.context.now().since(began) < self.quarantine.max_ttl {
             return Ok(());
@@ -173,11 +173,12 @@ impl Nodes {
             }
         };
         // A slow node may spare a reader its own round, which would wait for the lease of a dead writer.
-        let is_ambiguous: fn(&Said<Versioned>) -> bool = match round {
-            None => |said| committed(said.iter().flatten().flatten(), said.len()).is_none(),
+        let is_ambiguous: fn(&Responses<Versioned>) -> bool = match round {
+            None => |responses| committed(responses.iter().flatten().flatten(), responses.len()).is_none(),
             Some(_) => |_| false,
         };
-        self.of_majority(OP, Some(name), self.ask_until(1, load_at, is_ambiguous).await).map_err(unchanged)
+        self.require_majority(OP, Some(name), self.broadcast_until(1, load_at, is_ambiguous).await)
+            .map_err(unchanged)
     }
 
     async fn read(self: &Arc<Self>, name: &LeaseName) -> Result<Snapshot, BackendError> {
@@ -201,12 +202,12 @@ impl Nodes {
         let lease = reserved(&format!("round/{stripe}"))?;
         let ttl = self.stores.iter().map(|store| store.profile().ttl_min).fold(ROUND_TTL, Duration::max);
         let ttl = ttl.min(self.quarantine.max_ttl);
-        let (give_up, mut waiter) = (self.context.now() + WAIT_MAX, PollWaiter::new(self.context.clone()));
-        let desk = Desk::default();
-        while self.context.now() < give_up {
+        let (deadline, mut waiter) = (self.context.now() + WAIT_MAX, PollWaiter::new(self.context.clone()));
+        let candidates = Candidates::default();
+        while self.context.now() < deadline {
             let request = AcquireRequest::new(lease.clone(), OwnerId::random(), ttl, self.context.now());
-            let held = desk.ask(request.owner, &request.holder_info, request.sent_at);
-            let mut committed = match self.elect(&request, &held).await {
+            let candidate = candidates.begin_attempt(request.owner, &request.holder_info, request.sent_at);
+            let mut committed = match self.elect(&request, &candidate).await {
                 Ok(Attempt::Granted(grant)) => self.round(name, grant.token, change).await,
                 Ok(Attempt::Held(seen)) => {
                     waiter.wait(&seen).await;
@@ -215,11 +216,11 @@ impl Nodes {
                 Err(cause) => Err(unchanged(cause)),
             };
             let now = self.context.now();
-            let (held, _) = desk.leave(request.owner, now);
+            let (candidate, _) = candidates.begin_release(request.owner, now);
             // What is not released expires.
-            drop(self.release(&ReleaseRequest::new(request.claim(), now), &held.ballot).await);
+            drop(self.release(&ReleaseRequest::new(request.claim(), now), &candidate.ballot).await);
             while is_repeatable(&committed, change)
-                && self.context.now() < give_up
+                && self.context.now() < deadline
                 && let Some(round) = self.drawn_round(name).await?
             {
                 committed = self.round(name, round, change).await;
@@ -235,16 +236,16 @@ impl Nodes {
 
     /// The next round of a name if leases cannot number it: a node is sealed, or has promised a drawn round.
     async fn drawn_round(self: &Arc<Self>, name: &LeaseName) -> Result<Option<Token>, BackendError> {
-        let said = self.ask_each(1, |nodes, node| {
+        let responses = self.broadcast_indexed(1, |nodes, node| {
             let name = name.clone();
             async move {
                 let floor = floor_of(&*nodes.stores[node]).await?;
-                nodes.refuse_outsider(node, floor).await?;
+                nodes.check_voter(node, floor).await?;
                 Ok((floor.is_seal(), nodes.replica(node, &name)?.promised().await?))
             }
         });
-        // The caller's own error says more.
-        let Ok(seen) = self.of_majority(OP, Some(name), said.await) else { return Ok(None) };
+        // The caller's own error is more informative.
+        let Ok(seen) = self.require_majority(OP, Some(name), responses.await) else { return Ok(None) };
         let promised = seen.iter().map(|(_, promised)| *promised).max().unwrap_or(Token::FIRST);
         let is_drawn = promised.native() >= DRAWN_MIN || seen.iter().any(|(is_sealed, _)| *is_sealed);
         is_drawn.then(|| draw(promised)).transpose()
@@ -273,7 +274,7 @@ impl Nodes {
             );
             return Err(error(ErrorKind::ConfigInvalid, message));
         }
-        let said = self.ask_each(1, |nodes, node| {
+        let responses = self.broadcast_indexed(1, |nodes, node| {
             let (name, bytes, ticket) = (name.clone(), Arc::clone(&bytes), nodes.replica_write(name));
             async move {
                 // A slow node's copy is the only one left if the majority restarts from snapshots.
@@ -281,7 +282,8 @@ impl Nodes {
                 nodes.as_member(node, nodes.replica(node, &name)?.save(round, &bytes)).await
             }
         });
-        let stored = self.of_majority(OP, Some(name), said.await).and_then(|_| self.refuse_outdated(began));
+        let stored =
+            self.require_majority(OP, Some(name), responses.await).and_then(|_| self.refuse_outdated(began));
         stored.map_err(BackendError::with_unknown_effect)?;
         Ok(Committed { round, snapshot, answer })
     }
@@ -290,10 +292,10 @@ impl Nodes {
     /// another one stopped.
     pub(crate) async fn restore(self: &Arc<Self>, node: usize, marker: &[u8]) -> Result<(), BackendError> {
         let Some(store) = values_of(&*self.stores[node]) else { return Ok(()) };
-        let said = self.ask_each(1, |nodes, other| async move {
+        let responses = self.broadcast_indexed(1, |nodes, other| async move {
             nodes.as_member(other, identity::read(&*nodes.stores[other])).await
         });
-        for id in BTreeSet::from_iter(self.of_majority(OP, None, said.await)?.concat()) {
+        for id in BTreeSet::from_iter(self.require_majority(OP, None, responses.await)?.concat()) {
             identity::write(&*self.stores[node], &id).await?;
         }
         let mut names = Vec::from_iter(self.fenced_names().await?);

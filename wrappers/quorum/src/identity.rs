@@ -2,7 +2,7 @@
 //!
 //! A founder writes a random id to every node before it makes them members. Several clients may found at once, and
 //! some may die halfway, so a node has a set of ids: two members belong to the same quorum if they share one. A node
-//! that is readmitted receives the ids of the others. A node without ids is not judged.
+//! that is readmitted receives the ids of the others. A node without ids passes the check.
 //!
 //! A client that is *pinned* to an id never founds, and refuses nodes that do not have it.
 //!
@@ -26,7 +26,8 @@ const IDS: &str = "ids";
 /// Enough to tell quorums apart, and short enough for a URL.
 pub(crate) const PIN_DIGITS: usize = 16;
 
-/// What all clients of a quorum have to agree on, as ids and messages write it. Nodes store this text: never reword it.
+/// The settings that all clients must share, as they appear in ids and messages. Nodes store this text: never reword
+/// it.
 pub(crate) fn terms(nodes: usize, max_ttl: Duration) -> String {
     format!("{nodes} nodes and max_ttl={}ms", max_ttl.as_millis())
 }
@@ -40,7 +41,7 @@ pub(crate) fn pin(id: &str) -> &str {
     id.get(..PIN_DIGITS).unwrap_or(id)
 }
 
-/// The id that most nodes have; the smallest of those.
+/// The id that most nodes have, or the smallest of several such ids.
 pub(crate) fn commonest(ids: &[Vec<String>]) -> Option<&String> {
     ids.iter().flatten().min_by_key(|id| (ids.iter().filter(|of_node| !of_node.contains(id)).count(), *id))
 }
@@ -74,8 +75,8 @@ fn mismatch(ids: &[Vec<String>]) -> Option<(usize, usize)> {
 pub(crate) type CheckedIds = Mutex<Vec<Option<Vec<String>>>>;
 
 impl Nodes {
-    /// Checks a member's ids, unless that was done.
-    pub(crate) async fn refuse_stranger(&self, node: usize) -> Result<(), BackendError> {
+    /// Fails if the node belongs to another quorum. Its ids are read only until they have passed once.
+    pub(crate) async fn check_quorum_id(&self, node: usize) -> Result<(), BackendError> {
         if self.checked_ids.lock()[node].is_some() {
             return Ok(());
         }
@@ -87,8 +88,8 @@ impl Nodes {
         self.accept_ids([(node, ids)].into_iter())
     }
 
-    /// Refuses a member of another quorum: it knows nothing of this one's leases, and would vote at once. Refuses
-    /// other terms than the founder's, too.
+    /// Fails for a member of another quorum, which knows nothing of this one's leases and would vote at once. Also
+    /// fails if this client's terms differ from the founder's.
     pub(crate) fn accept_ids(
         &self,
         read: impl Iterator<Item = (usize, Vec<String>)>,
@@ -112,7 +113,7 @@ impl Nodes {
             *checked = all;
             return Ok(());
         };
-        // why: the caller releases what the node has granted.
+        // why: the caller releases the vote.
         Err(refusal(ErrorKind::ConfigInvalid, "connect", message))
     }
 }

@@ -1,8 +1,8 @@
-//! Joining a quorum: are the nodes enough, are they distinct, and do they remember?
+//! Joining a quorum: checks that the nodes are distinct, and that a majority of them still has its data.
 //!
-//! Members have been lifted out of epoch 0, in which every store begins, and a store reads its epoch in the same step in
-//! which it grants. So a node that has lost its data gives itself away with every grant, and does not count, until
-//! it has been kept out for long enough and is lifted again (`quarantine.rs`).
+//! Every store starts in epoch 0, and founding raises the members above it. A store reads its epoch in the same step in which it
+//! grants, so each vote of a node that has lost its data reveals the loss. Such a node does not count until its quarantine is over
+//! and its epoch was raised again (`quarantine.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use leasehold_core::backend::{
 };
 use leasehold_core::{BackendError, ErrorKind, LeaseName, Token};
 
-use crate::decide::{Membership, majority, membership, remembers};
+use crate::decide::{Membership, is_in_epoch, majority, membership};
 use crate::examine::{NODE_OUT, NOT_PINNED};
 use crate::fenced::floor_of;
 use crate::identity;
-use crate::nodes::{MEMBER_EPOCH, Nodes, Said, refusal};
-use crate::quarantine::{PATIENCE, Quarantine};
+use crate::nodes::{MEMBER_EPOCH, Nodes, Responses, refusal};
+use crate::quarantine::{LONG_GRACE_FACTOR, Quarantine};
 use crate::restart::Restarts;
 use crate::view::RESERVED;
 
-/// What a node is asked for when somebody joins. Several, so that those who join do not meet.
-const PROBED: [&str; 8] = [
+/// The names that a joining client acquires as a probe. There are several, so that concurrent clients rarely collide.
+const PROBE_NAMES: [&str; 8] = [
     "leasehold:quorum/0",
     "leasehold:quorum/1",
     "leasehold:quorum/2",
@@ -34,23 +34,23 @@ const PROBED: [&str; 8] = [
     "leasehold:quorum/6",
     "leasehold:quorum/7",
 ];
-/// Somebody else may be founding the quorum, or be asking for the same names.
-const TRIES: usize = 3 * PROBED.len();
+/// Another client may be founding the quorum, or probing the same names.
+const TRIES: usize = 3 * PROBE_NAMES.len();
 const PAUSE: Duration = Duration::from_millis(50);
 
 enum Probe {
-    Asked(OwnerId, Attempt),
+    Attempted(OwnerId, Attempt),
     /// The node grants nothing, or the client only reads; with its floor.
     Floor(Token),
 }
 
 pub(crate) fn error(kind: ErrorKind, message: impl Into<String>) -> BackendError {
-    // why: names of leases are not touched here.
+    // why: joining touches no user's lease.
     refusal(kind, "connect", message)
 }
 
-/// Asks the nodes who they are, and founds the quorum if nobody has and the client has no `pin`. Also returns which nodes do not
-/// vote.
+/// Probes the nodes, and founds the quorum if it does not exist and the client has no `pin`. Also returns findings for
+/// the nodes that do not vote.
 pub(crate) async fn join(
     stores: Vec<Arc<dyn LeaseBackend>>,
     pin: Option<&str>,
@@ -65,30 +65,32 @@ pub(crate) async fn join(
     let pending = Arc::default();
     let nodes = Arc::new(Nodes { stores, context, margin, quarantine, restarts, checked_ids, pending });
     let (mut findings, mut has_readmitted) = (Vec::new(), false);
-    let mut names = PROBED;
+    let mut names = PROBE_NAMES;
     fastrand::shuffle(&mut names);
     let mut last = error(ErrorKind::Unavailable, "no node has responded");
-    // Somebody else asked for the same name at the same time: the next name will do.
-    let mut is_crossed = false;
+    // After a collision with another client's probe, the next name is tried without a pause.
+    let mut has_collided = false;
     for (tried, name) in names.iter().cycle().take(TRIES).enumerate() {
-        if tried > 0 && (!is_crossed || tried % names.len() == 0) {
+        if tried > 0 && (!has_collided || tried % names.len() == 0) {
             nodes.context.sleep(PAUSE).await;
         }
         let name: LeaseName = name.parse().map_err(|_| error(ErrorKind::Other, "an illegal name"))?;
-        let said = probe(&nodes, &name).await;
-        give_back(&nodes, &name, &said);
-        refuse_twins(&said)?;
-        is_crossed = said.iter().any(|said| matches!(said, Some(Ok(Probe::Asked(_, Attempt::Held(_))))));
-        let epochs: Vec<Option<u64>> = said.iter().map(epoch).collect();
+        let responses = probe(&nodes, &name).await;
+        release_probes(&nodes, &name, &responses);
+        check_distinct(&responses)?;
+        has_collided = responses
+            .iter()
+            .any(|response| matches!(response, Some(Ok(Probe::Attempted(_, Attempt::Held(_))))));
+        let epochs: Vec<Option<u64>> = responses.iter().map(epoch).collect();
         match membership(&epochs) {
             Membership::Of(_) => {
                 check_identity(&nodes, pin, &epochs).await?;
-                findings.extend(not_voting(&said));
+                findings.extend(not_voting(&responses));
                 return Ok((nodes, findings));
             }
-            Membership::New if pin.is_some() => return Err(vanished()),
+            Membership::New if pin.is_some() => return Err(all_empty()),
             Membership::New if !nodes.context.may_create() => {
-                refuse_any_used(&nodes).await?;
+                check_all_unused(&nodes).await?;
                 return Err(Absence {
                     profile: profile.clone(),
                     has_audit_log: nodes.keeps_audit_log(),
@@ -99,11 +101,11 @@ pub(crate) async fn join(
             Membership::New => {
                 found(&nodes, &name).await?;
                 let founded = "these nodes were empty, so a new quorum was founded on them. Run `leasehold init`, and give all clients the URL that it prints";
-                (findings, is_crossed) = (vec![NOT_PINNED.found(founded)], true);
+                (findings, has_collided) = (vec![NOT_PINNED.found(founded)], true);
             }
-            Membership::Partial => last = partial(&epochs),
+            Membership::Partial => last = too_few_members(&epochs),
             Membership::Unknown => {
-                last = unknown(&nodes, &name, said);
+                last = too_few_responses(&nodes, &name, responses);
                 if !has_readmitted {
                     has_readmitted = readmit_restarted(&nodes).await;
                 }
@@ -124,8 +126,8 @@ async fn readmit_restarted(nodes: &Arc<Nodes>) -> bool {
     !restarted.is_empty()
 }
 
-/// Asks every node for a name that nobody needs, each as somebody else.
-async fn probe(nodes: &Arc<Nodes>, name: &LeaseName) -> Said<Probe> {
+/// Acquires an internal name at every node, each under a different owner ID.
+async fn probe(nodes: &Arc<Nodes>, name: &LeaseName) -> Responses<Probe> {
     let ttl = nodes.stores.iter().map(|store| store.profile().ttl_min).max().unwrap_or_default();
     let ttl = ttl.max(Duration::from_secs(1));
     let probe_at = |nodes: Arc<Nodes>, node: usize| {
@@ -133,7 +135,7 @@ async fn probe(nodes: &Arc<Nodes>, name: &LeaseName) -> Said<Probe> {
         request.unaided = true;
         let store = Arc::clone(&nodes.stores[node]);
         async move {
-            if nodes.has_restarted(node).await? && remembers(floor_of(&*store).await?, MEMBER_EPOCH) {
+            if nodes.has_restarted(node).await? && is_in_epoch(floor_of(&*store).await?, MEMBER_EPOCH) {
                 return Err(nodes.restarted());
             }
             if !nodes.context.may_create() {
@@ -143,60 +145,62 @@ async fn probe(nodes: &Arc<Nodes>, name: &LeaseName) -> Said<Probe> {
                 Err(e) if e.kind() == ErrorKind::TokenRegression => {
                     Ok(Probe::Floor(floor_of(&*store).await?))
                 }
-                attempt => Ok(Probe::Asked(request.owner, attempt?)),
+                attempt => Ok(Probe::Attempted(request.owner, attempt?)),
             }
         }
     };
-    nodes.ask_each(3, probe_at).await
+    nodes.broadcast_indexed(3, probe_at).await
 }
 
-/// Gives back what was probed, without waiting. What is not released ends by itself.
-fn give_back(nodes: &Nodes, name: &LeaseName, said: &Said<Probe>) {
-    for (store, said) in nodes.stores.iter().zip(said) {
-        let Some(Ok(Probe::Asked(owner, Attempt::Granted(_)))) = said else { continue };
+/// Releases the probes without waiting. One that is not released expires.
+fn release_probes(nodes: &Nodes, name: &LeaseName, responses: &Responses<Probe>) {
+    for (store, response) in nodes.stores.iter().zip(responses) {
+        let Some(Ok(Probe::Attempted(owner, Attempt::Granted(_)))) = response else { continue };
         let claim = Claim::new(name.clone(), *owner, None);
         let (store, request) = (Arc::clone(store), ReleaseRequest::new(claim, nodes.context.now()));
         nodes.context.io().spawn(async move { drop(store.release(&request).await) });
     }
 }
 
-fn epoch(said: &Option<Result<Probe, BackendError>>) -> Option<u64> {
-    match said {
-        Some(Ok(Probe::Asked(_, Attempt::Granted(grant)))) => Some(grant.token.epoch()),
+fn epoch(response: &Option<Result<Probe, BackendError>>) -> Option<u64> {
+    match response {
+        Some(Ok(Probe::Attempted(_, Attempt::Granted(grant)))) => Some(grant.token.epoch()),
         Some(Ok(Probe::Floor(floor))) => Some(floor.epoch()),
         _ => None,
     }
 }
 
-/// The nodes that failed the probe, or are not in the quorum's epoch. A slow one is not judged.
-fn not_voting(said: &Said<Probe>) -> Vec<Finding> {
-    let out = (1..).zip(said).filter_map(|(node, answer)| {
+/// The nodes that failed the probe, or are not in the quorum's epoch. A node that is only slow is not reported.
+fn not_voting(responses: &Responses<Probe>) -> Vec<Finding> {
+    let out = (1..).zip(responses).filter_map(|(node, answer)| {
         let why = match answer {
             Some(Err(error)) => error.message(),
             _ if epoch(answer)? < MEMBER_EPOCH => "it is new or has lost its data, and is in quarantine",
             _ => return None,
         };
-        Some(NODE_OUT.found(format!("node {node} of {} does not vote: {why}", said.len())))
+        Some(NODE_OUT.found(format!("node {node} of {} does not vote: {why}", responses.len())))
     });
     out.collect()
 }
 
-/// Refuses two nodes that are one store: it would vote twice.
-fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
+/// Fails if two nodes are one store, which would vote twice.
+fn check_distinct(responses: &Responses<Probe>) -> Result<(), BackendError> {
     let answers = || {
-        said.iter().enumerate().filter_map(|(node, said)| match said {
-            Some(Ok(Probe::Asked(owner, attempt))) => Some((node, (owner, attempt))),
+        responses.iter().enumerate().filter_map(|(node, response)| match response {
+            Some(Ok(Probe::Attempted(owner, attempt))) => Some((node, (owner, attempt))),
             _ => None,
         })
     };
     for (node, (_, attempt)) in answers() {
         let Attempt::Held(contention) = attempt else { continue };
         let Some(holder) = &contention.holder else { continue };
-        if let Some((twin, _)) = answers().find(|(_, (owner, _))| owner.fingerprint() == holder.fingerprint) {
+        if let Some((duplicate, _)) =
+            answers().find(|(_, (owner, _))| owner.fingerprint() == holder.fingerprint)
+        {
             let message = format!(
                 "nodes {} and {} are one store, which would vote twice: name each store once",
-                twin.min(node) + 1,
-                twin.max(node) + 1
+                duplicate.min(node) + 1,
+                duplicate.max(node) + 1
             );
             return Err(error(ErrorKind::ConfigInvalid, message));
         }
@@ -204,27 +208,28 @@ fn refuse_twins(said: &Said<Probe>) -> Result<(), BackendError> {
     Ok(())
 }
 
-/// Refuses nodes that are not those of the pinned quorum, or not of one quorum.
+/// Fails unless the nodes belong to one quorum, and to the pinned one if there is a pin.
 async fn check_identity(
     nodes: &Arc<Nodes>,
     pin: Option<&str>,
     epochs: &[Option<u64>],
 ) -> Result<(), BackendError> {
     let read = |nodes: Arc<Nodes>, node: usize| async move { identity::read(&*nodes.stores[node]).await };
-    let has_no_id = |said: &Said<Vec<String>>| said.iter().flatten().flatten().all(Vec::is_empty);
-    let said = nodes.ask_until(3, read, has_no_id).await;
+    let has_no_id =
+        |responses: &Responses<Vec<String>>| responses.iter().flatten().flatten().all(Vec::is_empty);
+    let responses = nodes.broadcast_until(3, read, has_no_id).await;
     let is_member = |node: usize| epochs[node] >= Some(MEMBER_EPOCH);
-    let of_node = |node: usize| said[node].as_ref()?.as_ref().ok();
+    let of_node = |node: usize| responses[node].as_ref()?.as_ref().ok();
     // A node in quarantine may have received only some of its ids yet.
-    let ids = (0..said.len())
+    let ids = (0..responses.len())
         .filter(|node| is_member(*node))
         .filter_map(|node| Some((node, of_node(node)?.clone())));
     nodes.accept_ids(ids)?;
     let Some(pin) = pin else { return Ok(()) };
-    let known = || (0..said.len()).filter_map(of_node).flatten();
+    let known = || (0..responses.len()).filter_map(of_node).flatten();
     if let Some(id) = known().find(|id| identity::pin(id) == pin) {
         // An operator has readmitted these by hand. They may be the only ones left later.
-        for node in (0..said.len()).filter(|node| {
+        for node in (0..responses.len()).filter(|node| {
             nodes.context.may_create() && is_member(*node) && of_node(*node).is_some_and(Vec::is_empty)
         }) {
             drop(identity::write(&*nodes.stores[node], id).await);
@@ -232,7 +237,7 @@ async fn check_identity(
         return Ok(());
     }
     let found = known().next().map_or_else(|| "none".to_owned(), |id| identity::pin(id).to_owned());
-    match nodes.of_readers("connect", said) {
+    match nodes.require_read_majority("connect", responses) {
         // A login for leases alone cannot read the ids. It still founds nothing.
         Err(e) if e.kind() == ErrorKind::PermissionDenied => Ok(()),
         Err(e) => Err(e),
@@ -245,15 +250,15 @@ async fn check_identity(
     }
 }
 
-/// Refuses a node that serves clients of its own URL: a majority of the others would grant their names again.
-async fn refuse_used(store: &dyn LeaseBackend, node: usize) -> Result<(), BackendError> {
+/// Fails if clients use the node as a single store: a majority of the other nodes would grant their names again.
+async fn check_unused(store: &dyn LeaseBackend, node: usize) -> Result<(), BackendError> {
     let Some(admin) = store.facets().admin else { return Ok(()) };
     let taken = admin.list("", &Page::first()).await?;
     let Some(held) = taken.iter().find(|seen| !seen.name.as_str().starts_with(RESERVED)) else {
         return Ok(());
     };
-    // Another founder was faster, and its clients are at work.
-    if remembers(floor_of(store).await?, MEMBER_EPOCH) {
+    // Another client has founded the quorum meanwhile, and these are its leases.
+    if is_in_epoch(floor_of(store).await?, MEMBER_EPOCH) {
         return Ok(());
     }
     let message = format!(
@@ -264,16 +269,16 @@ async fn refuse_used(store: &dyn LeaseBackend, node: usize) -> Result<(), Backen
     Err(error(ErrorKind::ConfigInvalid, message))
 }
 
-async fn refuse_any_used(nodes: &Nodes) -> Result<(), BackendError> {
-    try_join_all(nodes.stores.iter().enumerate().map(|(node, store)| refuse_used(&**store, node)))
+async fn check_all_unused(nodes: &Nodes) -> Result<(), BackendError> {
+    try_join_all(nodes.stores.iter().enumerate().map(|(node, store)| check_unused(&**store, node)))
         .await
         .map(drop)
 }
 
-/// Lifts all nodes out of the epoch in which stores begin. May be done by several at once.
+/// Raises all nodes out of the initial epoch. Several clients may do so at once.
 async fn found(nodes: &Arc<Nodes>, name: &LeaseName) -> Result<(), BackendError> {
     let first = Token::from_parts(MEMBER_EPOCH, 0).map_err(|e| error(ErrorKind::Other, e.to_string()))?;
-    refuse_any_used(nodes).await?;
+    check_all_unused(nodes).await?;
     for node in 0..nodes.stores.len() {
         // It has restarted since an attempt that founded nothing.
         if let Some(restart) = nodes.restart_of(node).await? {
@@ -283,48 +288,51 @@ async fn found(nodes: &Arc<Nodes>, name: &LeaseName) -> Result<(), BackendError>
     let id = identity::new_id(&identity::terms(nodes.stores.len(), nodes.quarantine.max_ttl));
     let writing = nodes.stores.iter().map(|store| identity::write(&**store, &id));
     try_join_all(writing).await?;
-    let said = nodes.ask_all(PATIENCE, |store| async move {
+    let responses = nodes.broadcast(LONG_GRACE_FACTOR, |store| async move {
         match store.facets().admin {
             Some(admin) => admin.raise_floor(None, first).await,
             None => Err(error(ErrorKind::Unsupported, "a node needs admin operations: its epoch is raised")),
         }
     });
-    nodes.of_majority("connect", Some(name), said.await).map(drop)
+    nodes.require_majority("connect", Some(name), responses.await).map(drop)
 }
 
-fn vanished() -> BackendError {
+fn all_empty() -> BackendError {
     error(
         ErrorKind::Unavailable,
         "all nodes are empty: either the hosts, database or namespace in the URL are wrong, or the quorum has lost its data. After a loss, wait for max_ttl and run `leasehold init` without quorum_id",
     )
 }
 
-fn partial(epochs: &[Option<u64>]) -> BackendError {
-    let forgot: Vec<String> =
+fn too_few_members(epochs: &[Option<u64>]) -> BackendError {
+    let emptied: Vec<String> =
         (1..).zip(epochs).filter(|(_, e)| **e == Some(0)).map(|(n, _)| n.to_string()).collect();
     error(
         ErrorKind::Unavailable,
         format!(
             "{} of the {} nodes belong to this quorum, and {} are needed: nodes {} are new or have lost their data. Check the URL. After a loss, wait for max_ttl, then raise the epoch of each above those of the others with `leasehold epoch raise`",
-            epochs.len() - forgot.len(),
+            epochs.len() - emptied.len(),
             epochs.len(),
             majority(epochs.len()),
-            forgot.join(", ")
+            emptied.join(", ")
         ),
     )
 }
 
-fn unknown(nodes: &Nodes, name: &LeaseName, said: Said<Probe>) -> BackendError {
-    let errors: Vec<(usize, BackendError)> =
-        said.into_iter().enumerate().filter_map(|(node, said)| Some((node, said?.err()?))).collect();
+fn too_few_responses(nodes: &Nodes, name: &LeaseName, responses: Responses<Probe>) -> BackendError {
+    let errors: Vec<(usize, BackendError)> = responses
+        .into_iter()
+        .enumerate()
+        .filter_map(|(node, response)| Some((node, response?.err()?)))
+        .collect();
     if errors.len() > nodes.stores.len() - majority(nodes.stores.len()) {
         return nodes.no_majority("connect", Some(name), &errors);
     }
-    let away: Vec<String> =
+    let unreachable: Vec<String> =
         errors.iter().map(|(node, error)| format!("node {}: {error}", node + 1)).collect();
     let message = format!(
         "too few of the responding nodes have this quorum's data. Bring the others back: if the quorum is new, or most of its nodes have lost their data, every node must respond ({})",
-        away.join("; ")
+        unreachable.join("; ")
     );
     error(ErrorKind::Unavailable, message)
 }

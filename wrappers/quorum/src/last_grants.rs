@@ -24,9 +24,9 @@ impl LastGrants for QuorumBackend {
                 grants.last_grants(&prefix).await
             }
         };
-        let said = self.nodes.ask_all(1, ask).await;
+        let responses = self.nodes.broadcast(1, ask).await;
         let mut versions: BTreeMap<LeaseName, Vec<u64>> = BTreeMap::new();
-        for grant in self.nodes.of_readers(OP, said)?.into_iter().flatten() {
+        for grant in self.nodes.require_read_majority(OP, responses)?.into_iter().flatten() {
             versions.entry(grant.name).or_default().push(grant.version);
         }
         let agreed = versions.into_iter().filter_map(|(name, mut versions)| {

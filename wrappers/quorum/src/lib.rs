@@ -1,11 +1,11 @@
 //! Leases on a majority of independent stores, for deployments without a replicated store.
 //!
 //! ```text
-//! acquire ──► n nodes at once ──► a majority grants within the ttl ──► token in the middle ──► valid still? granted
+//! acquire ──► n nodes at once ──► a majority grants within the ttl ──► the median token ─────► still valid? granted
 //!                                                    └─ they disagree: written back to a majority first ─┘
 //! ```
 //!
-//! It is the RedLock algorithm with two fixes: tokens increase, and a node that may have lost data does not vote.
+//! It is the Redlock algorithm with two fixes: tokens increase, and a node that may have lost data does not vote.
 //!
 //! * **Token**: a value that a majority stores and a majority has not exceeded (`decide.rs`). If it must be
 //!   written back, a renewal does that, because it compares the owner. Raising a floor unconditionally would
@@ -18,6 +18,16 @@
 //!   counts until the longest TTL has passed and its floor was raised above the others' tokens (`quarantine.rs`).
 //! * **Fenced values**: one replicated register for each name (`fenced.rs`).
 //! * **Migration**: the quorum is sealed when too few nodes are left unsealed for a majority (`movable.rs`).
+//!
+//! # Terms
+//! | Term | Meaning |
+//! |---|---|
+//! | node | one of the independent stores |
+//! | vote | one node's grant of a name to an owner |
+//! | ballot | the votes under one owner ID, and the calls in flight for them |
+//! | member | a node that has the quorum's data, and so may vote |
+//! | quarantine | the time for which a node that may have lost data does not vote |
+//! | grace period | how long a call waits for the slower nodes once a majority has responded |
 //!
 //! # Failure cases
 //! * A node is slow or down: every request to it is a separate task, which no caller waits for.

@@ -2,7 +2,7 @@
 //!
 //! A seal is raised at the nodes, so it also refuses clients that know of no migration. It is complete when the unsealed
 //! nodes are no majority. Every grant from then on needs a vote that a sealed node cast before its seal, so an inspection
-//! must hear enough sealed nodes to include it, and shows even a single such vote as a holder (`view.rs`).
+//! needs responses from enough sealed nodes to include it, and shows even a single such vote as a holder (`view.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -55,10 +55,10 @@ impl Nodes {
 
     /// Every committed register is on a majority, so the union over any majority has them all.
     pub(crate) async fn fenced_names(self: &Arc<Self>) -> Result<BTreeSet<LeaseName>, BackendError> {
-        let said = self.ask_each(1, |nodes, node| async move {
+        let responses = self.broadcast_indexed(1, |nodes, node| async move {
             nodes.as_member(node, names_on(&*nodes.stores[node])).await
         });
-        Ok(self.of_readers("fenced_names", said.await)?.into_iter().flatten().collect())
+        Ok(self.require_read_majority("fenced_names", responses.await)?.into_iter().flatten().collect())
     }
 }
 

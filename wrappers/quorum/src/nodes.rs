@@ -1,7 +1,7 @@
-//! The nodes, and calls to all of them at once.
+//! The nodes, and broadcasts to them.
 //!
-//! Each call is a task of its own on the I/O runtime: the caller goes on as soon as a majority has answered, a slow node
-//! is told all the same, and a dropped future leaves nothing half done.
+//! Each call to a node is a separate task on the I/O runtime. So the caller continues once a majority has responded, a slow
+//! node still receives the request, and a dropped future leaves nothing half done.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -16,22 +16,23 @@ use leasehold_core::{BackendError, Effect, ErrorKind, Inspection, LeaseName, Rel
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::ballot::Ballot;
-use crate::decide::{Countdown, majority, remembers};
+use crate::decide::{Countdown, is_in_epoch, majority};
 use crate::identity::CheckedIds;
 use crate::quarantine::Quarantine;
 use crate::restart::Restarts;
 use crate::{movable, view};
 
-/// Where it is worth to know what all say, those who are late are awaited so long after a majority, or as long as that
-/// took.
-pub(crate) const STRAGGLERS: Duration = Duration::from_millis(1);
+/// The grace period for the slower nodes is a multiple of the time that the majority took, which counts as at least
+/// this.
+pub(crate) const GRACE_MIN: Duration = Duration::from_millis(1);
 
-/// Nodes that alone can decide a question are awaited at least so long: a busy node is not taken for a dead one.
-pub(crate) const DECIDING_AWAITED: Duration = Duration::from_millis(250);
+/// The grace period while the outcome depends on the missing responses, so that a busy node is not taken for a dead
+/// one.
+pub(crate) const DECIDING_GRACE: Duration = Duration::from_millis(250);
 
 pub(crate) const NAME: &str = "quorum";
 
-/// The epoch into which founding raises the nodes. A node that has only missed a later raise has lost nothing, and votes.
+/// Founding raises the nodes to this epoch. A node that has only missed a later raise has lost nothing, and votes.
 pub(crate) const MEMBER_EPOCH: u64 = 1;
 
 /// An error with [`Effect::None`]. Explain in a comment why no node can have changed.
@@ -44,7 +45,7 @@ pub(crate) fn refusal(kind: ErrorKind, op: &'static str, message: impl Into<Stri
 pub(crate) struct Nodes {
     pub(crate) stores: Vec<Arc<dyn LeaseBackend>>,
     pub(crate) context: BackendContext,
-    /// Of the store that is least exact.
+    /// The largest of the nodes' margins.
     pub(crate) margin: Duration,
     pub(crate) quarantine: Quarantine,
     pub(crate) restarts: Restarts,
@@ -53,19 +54,19 @@ pub(crate) struct Nodes {
     pub(crate) pending: Arc<PendingWrites>,
 }
 
-/// Answers in the order in which they come, with the node's place.
-pub(crate) struct Answers<T> {
+/// Receives responses in the order of their arrival, each with its node's index.
+pub(crate) struct Inbox<T> {
     received: UnboundedReceiver<(usize, T)>,
     context: BackendContext,
 }
 
-impl<T> Answers<T> {
+impl<T> Inbox<T> {
     pub(crate) fn new(context: &BackendContext) -> (UnboundedSender<(usize, T)>, Self) {
         let (send, received) = unbounded_channel();
-        (send, Answers { received, context: context.clone() })
+        (send, Inbox { received, context: context.clone() })
     }
 
-    /// The next answer; none when `until` comes first, or nobody is left to answer.
+    /// The next response, or `None` if `until` comes first or no call is in flight.
     pub(crate) async fn next_by(&mut self, until: BootTime) -> Option<(usize, T)> {
         if let Some(answer) = self.ready() {
             return Some(answer);
@@ -77,107 +78,111 @@ impl<T> Answers<T> {
         }
     }
 
-    /// What has come already.
+    /// A response that has already arrived.
     pub(crate) fn ready(&mut self) -> Option<(usize, T)> {
         self.received.try_recv().ok()
     }
 }
 
-/// What all nodes have said to one question; none where one has not answered yet.
-pub(crate) type Said<T> = Vec<Option<Result<T, BackendError>>>;
+/// Each node's response to one broadcast, or `None` if it has not responded yet.
+pub(crate) type Responses<T> = Vec<Option<Result<T, BackendError>>>;
 
 impl Nodes {
-    /// Lists a write that may outlast its caller. All clients may be short-lived, so their exit gives it a moment.
+    /// Lists a write that may outlast its caller. All clients may be short-lived, so their exit waits briefly for it.
     pub(crate) fn replica_write(&self, name: &LeaseName) -> WriteTicket {
         self.pending.add_replica(name, self.context.now())
     }
 
-    /// Asks every node, and waits for a majority of answers that are no errors; then for the others, as long as
-    /// `stragglers` of the time until then.
-    pub(crate) async fn ask_all<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
+    /// Calls every node, and waits until a majority has succeeded. The others then have a grace period of
+    /// `grace_factor` times as long as that took.
+    pub(crate) async fn broadcast<T, F, A>(self: &Arc<Self>, grace_factor: u32, call: F) -> Responses<T>
     where
         T: Send + 'static,
         F: Fn(Arc<dyn LeaseBackend>) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
-        self.ask_each(stragglers, |nodes, node| call(Arc::clone(&nodes.stores[node]))).await
+        self.broadcast_indexed(grace_factor, |nodes, node| call(Arc::clone(&nodes.stores[node]))).await
     }
 
-    /// As [`Nodes::ask_all`], with each node's place.
-    pub(crate) async fn ask_each<T, F, A>(self: &Arc<Self>, stragglers: u32, call: F) -> Said<T>
+    /// As [`Nodes::broadcast`], but `call` receives the node's index.
+    pub(crate) async fn broadcast_indexed<T, F, A>(
+        self: &Arc<Self>,
+        grace_factor: u32,
+        call: F,
+    ) -> Responses<T>
     where
         T: Send + 'static,
         F: Fn(Arc<Self>, usize) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
-        self.ask_until(stragglers, call, |_| false).await
+        self.broadcast_until(grace_factor, call, |_| false).await
     }
 
-    /// What the nodes have of a name. Slow ones are awaited where the holder's token depends on them.
-    pub(crate) async fn inspect(self: &Arc<Self>, name: &LeaseName) -> Said<Inspection> {
+    /// Inspects a name at every node. Waits for slow nodes if the holder's token depends on them.
+    pub(crate) async fn inspect(self: &Arc<Self>, name: &LeaseName) -> Responses<Inspection> {
         let inspect = |nodes: Arc<Self>, node: usize| {
             let name = name.clone();
             async move {
                 let seen = nodes.stores[node].inspect(&name).await?;
                 // A node in quarantine would hide a holder that relies on its lost vote.
-                nodes.refuse_outsider(node, seen.token_floor.unwrap_or(Token::FIRST)).await?;
+                nodes.check_voter(node, seen.token_floor.unwrap_or(Token::FIRST)).await?;
                 Ok(seen)
             }
         };
-        let is_ambiguous = |said: &Said<Inspection>| {
-            let seen = || said.iter().flatten().flatten();
-            view::is_ambiguous(seen(), said.len()) || seen().any(movable::shows_seal)
+        let is_ambiguous = |responses: &Responses<Inspection>| {
+            let seen = || responses.iter().flatten().flatten();
+            view::is_ambiguous(seen(), responses.len()) || seen().any(movable::shows_seal)
         };
-        self.ask_until(1, inspect, is_ambiguous).await
+        self.broadcast_until(1, inspect, is_ambiguous).await
     }
 
-    /// As [`Nodes::ask_each`], and up to [`DECIDING_AWAITED`] longer while the answers are ambiguous.
-    pub(crate) async fn ask_until<T, F, A>(
+    /// As [`Nodes::broadcast_indexed`], but waits up to [`DECIDING_GRACE`] longer while the responses are ambiguous.
+    pub(crate) async fn broadcast_until<T, F, A>(
         self: &Arc<Self>,
-        stragglers: u32,
+        grace_factor: u32,
         call: F,
-        is_ambiguous: fn(&Said<T>) -> bool,
-    ) -> Said<T>
+        is_ambiguous: fn(&Responses<T>) -> bool,
+    ) -> Responses<T>
     where
         T: Send + 'static,
         F: Fn(Arc<Self>, usize) -> A + Send + Sync,
         A: Future<Output = Result<T, BackendError>> + Send + 'static,
     {
-        let (send, mut answers) = Answers::new(&self.context);
+        let (send, mut inbox) = Inbox::new(&self.context);
         for node in 0..self.stores.len() {
-            let (send, asked) = (send.clone(), call(Arc::clone(self), node));
+            let (send, response) = (send.clone(), call(Arc::clone(self), node));
             self.context.io().spawn(async move {
-                // Nobody listens any more when a majority was enough.
-                let _ = send.send((node, asked.await));
+                // The receiver is gone if a majority was enough.
+                let _ = send.send((node, response.await));
             });
         }
         drop(send);
-        let mut said: Said<T> = self.stores.iter().map(|_| None).collect();
+        let mut responses: Responses<T> = self.stores.iter().map(|_| None).collect();
         let (began, mut until) = (self.context.now(), BootTime::MAX);
-        let mut longer = Duration::ZERO;
-        while let Some((node, answer)) = answers.next_by(until + longer).await {
-            said[node] = Some(answer);
-            longer = if is_ambiguous(&said) { DECIDING_AWAITED } else { Duration::ZERO };
-            let answered = said.iter().filter(|said| matches!(said, Some(Ok(_)))).count();
-            if answered >= majority(said.len()) && until == BootTime::MAX {
+        let mut extension = Duration::ZERO;
+        while let Some((node, answer)) = inbox.next_by(until + extension).await {
+            responses[node] = Some(answer);
+            extension = if is_ambiguous(&responses) { DECIDING_GRACE } else { Duration::ZERO };
+            let answered = responses.iter().filter(|response| matches!(response, Some(Ok(_)))).count();
+            if answered >= majority(responses.len()) && until == BootTime::MAX {
                 let now = self.context.now();
-                until = now + now.since(began).max(STRAGGLERS) * stragglers;
+                until = now + now.since(began).max(GRACE_MIN) * grace_factor;
             }
         }
-        said
+        responses
     }
 
-    /// The answers, or one error when a majority has none.
-    pub(crate) fn of_majority<T>(
+    /// The successful responses, or one error if they are no majority.
+    pub(crate) fn require_majority<T>(
         &self,
         op: &'static str,
         name: Option<&LeaseName>,
-        said: Said<T>,
+        responses: Responses<T>,
     ) -> Result<Vec<T>, BackendError> {
-        let nodes = said.len();
+        let nodes = responses.len();
         let (mut answers, mut errors) = (Vec::with_capacity(nodes), Vec::new());
-        for (node, said) in said.into_iter().enumerate() {
-            match said {
+        for (node, response) in responses.into_iter().enumerate() {
+            match response {
                 Some(Ok(answer)) => answers.push(answer),
                 Some(Err(error)) => errors.push((node, error)),
                 None => {}
@@ -190,14 +195,18 @@ impl Nodes {
         Err(if answers.is_empty() { error } else { error.with_unknown_effect() })
     }
 
-    /// As [`Nodes::of_majority`], for a call that changes nothing.
-    pub(crate) fn of_readers<T>(&self, op: &'static str, said: Said<T>) -> Result<Vec<T>, BackendError> {
+    /// As [`Nodes::require_majority`], for a call that changes nothing.
+    pub(crate) fn require_read_majority<T>(
+        &self,
+        op: &'static str,
+        responses: Responses<T>,
+    ) -> Result<Vec<T>, BackendError> {
         // why: the nodes were only read.
         let unchanged = |e: BackendError| refusal(e.kind(), op, e.message());
-        self.of_majority(op, None, said).map_err(unchanged)
+        self.require_majority(op, None, responses).map_err(unchanged)
     }
 
-    /// The error of a call that fewer nodes than a majority have answered. It has no effect if none of theirs has.
+    /// The error of a call that succeeded at no majority. It has no effect if none of the nodes' errors has one.
     pub(crate) fn no_majority(
         &self,
         op: &'static str,
@@ -230,72 +239,68 @@ impl Nodes {
         }
     }
 
-    /// Refuses the grant of a node that has lost its data: it has forgotten who holds what.
-    pub(crate) fn refuse_forgetful(&self, token: Token) -> Result<(), BackendError> {
-        if remembers(token, MEMBER_EPOCH) {
+    /// Fails if `token` shows that its node has lost its data, and with that its earlier votes.
+    pub(crate) fn check_epoch(&self, token: Token) -> Result<(), BackendError> {
+        if is_in_epoch(token, MEMBER_EPOCH) {
             return Ok(());
         }
         let message = format!(
             "this node is new or has lost its data, so it is in quarantine. It votes again {:?} (max_ttl) after that was noticed, if a majority of the nodes is intact",
             self.quarantine.max_ttl
         );
-        // why: whoever is refused gives the grant back.
+        // why: the caller releases the vote.
         Err(refusal(ErrorKind::Unavailable, "vote", message))
     }
 
-    /// Refuses the response of a node in quarantine or of another quorum, given a token or floor in that response.
-    pub(crate) async fn refuse_outsider(
-        self: &Arc<Self>,
-        node: usize,
-        shown: Token,
-    ) -> Result<(), BackendError> {
-        self.refuse_forgetful(shown).inspect_err(|_| self.look_after(node))?;
-        self.refuse_restarted(node).await?;
-        self.refuse_stranger(node).await
+    /// Fails if the node is in quarantine or belongs to another quorum. `shown` is a token or floor from its response.
+    pub(crate) async fn check_voter(self: &Arc<Self>, node: usize, shown: Token) -> Result<(), BackendError> {
+        self.check_epoch(shown).inspect_err(|_| self.spawn_readmission(node))?;
+        self.check_not_restarted(node).await?;
+        self.check_quorum_id(node).await
     }
 
-    /// Asks one node for the name, in a task. What it grants once the ballot is over is given back. A grant is late when
-    /// neither the holder believes any more nor `in_time` is ahead. How long the node keeps the name at least if it grants it.
-    pub(crate) fn ask_for<T: Send + 'static>(
+    /// Requests one node's vote, in a task. A vote that arrives after the ballot was closed is released. A vote is late
+    /// if it arrives after both the holder's deadline and `in_time`. Returns the TTL that the vote has at least.
+    pub(crate) fn request_vote<T: Send + 'static>(
         self: &Arc<Self>,
         node: usize,
         request: &AcquireRequest,
         ballot: &Arc<Ballot>,
         in_time: BootTime,
-        tell: impl FnOnce(Result<Attempt, BackendError>) -> T + Send + 'static,
+        wrap: impl FnOnce(Result<Attempt, BackendError>) -> T + Send + 'static,
         send: UnboundedSender<(usize, T)>,
     ) -> Duration {
         let (nodes, ballot, mut request) = (Arc::clone(self), Arc::clone(ballot), request.clone());
         let ttl = request.store_ttl;
         request.unaided = true;
-        ballot.sent();
-        let kept_for = ballot.count(node, ttl, self.context.now());
+        ballot.begin_call();
+        let ttl_min = ballot.begin_ttl_call(node, ttl, self.context.now());
         self.context.io().spawn(async move {
             let mut answer = nodes.stores[node].acquire(&request).await;
             let now = nodes.context.now();
-            ballot.counted(node, ttl, is_clear(&answer), now);
+            ballot.end_ttl_call(node, ttl, is_definite(&answer), now);
             let refused = match &answer {
-                Ok(Attempt::Granted(grant)) => nodes.refuse_outsider(node, grant.token).await.err(),
+                Ok(Attempt::Granted(grant)) => nodes.check_voter(node, grant.token).await.err(),
                 _ => None,
             };
-            let is_mine = !is_free(&answer) && refused.is_none();
+            let may_have_vote = !holds_no_vote(&answer) && refused.is_none();
             if let Some(refused) = refused {
-                nodes.dismiss(node, &request.name, &ballot).await;
+                nodes.release_invalid_vote(node, &request.name, &ballot).await;
                 answer = Err(refused);
             }
-            if is_mine && (answer.is_err() || now >= ballot.until().max(in_time)) {
-                ballot.taken_late();
+            if may_have_vote && (answer.is_err() || now >= ballot.valid_until().max(in_time)) {
+                ballot.mark_late_vote();
             }
-            // Whoever ends the ballot later tells this node too, and may want the name to be kept there.
-            let is_over = ballot.is_over();
-            // Nobody listens any more when a majority was enough.
-            let _ = send.send((node, tell(answer)));
-            if is_mine && is_over {
-                nodes.give_back(node, &request.name, &ballot).await;
+            // Read before responding: a later close releases this vote itself, and may ask the node to keep the name.
+            let is_closed = ballot.is_closed();
+            // The receiver is gone if a majority was enough.
+            let _ = send.send((node, wrap(answer)));
+            if may_have_vote && is_closed {
+                nodes.release_unused_vote(node, &request.name, &ballot).await;
             }
-            ballot.answered();
+            ballot.end_call();
         });
-        kept_for
+        ttl_min
     }
 
     /// Renews at one node. A restarted one may have brought back a lease that had ended.
@@ -307,7 +312,7 @@ impl Nodes {
         let mut answers = self.stores[node].renew(batch).await;
         let is_renewed = |answer: &Result<_, _>| matches!(answer, Ok(RenewAnswer::Renewed { .. }));
         if answers.iter().any(is_renewed)
-            && let Err(refused) = self.refuse_restarted(node).await
+            && let Err(refused) = self.check_not_restarted(node).await
         {
             let refused = refused.with_unknown_effect();
             answers
@@ -318,8 +323,8 @@ impl Nodes {
         answers
     }
 
-    /// Renews at one node, in a task that `then` goes on with.
-    pub(crate) fn renew_at<F: Future<Output = ()> + Send + 'static>(
+    /// Renews at one node in a task, which passes the response to `then`.
+    pub(crate) fn spawn_renewal<F: Future<Output = ()> + Send + 'static>(
         self: &Arc<Self>,
         node: usize,
         renewal: Renewal,
@@ -327,69 +332,69 @@ impl Nodes {
         then: impl FnOnce(Result<RenewAnswer, BackendError>) -> F + Send + 'static,
     ) {
         let (nodes, ballot, ttl) = (Arc::clone(self), Arc::clone(ballot), renewal.store_ttl);
-        ballot.sent();
-        ballot.count(node, ttl, self.context.now());
+        ballot.begin_call();
+        ballot.begin_ttl_call(node, ttl, self.context.now());
         self.context.io().spawn(async move {
             let answer = nodes.renew_on(node, &[renewal]).await.pop();
-            ballot.counted(node, ttl, answer.as_ref().is_some_and(is_clear), nodes.context.now());
+            ballot.end_ttl_call(node, ttl, answer.as_ref().is_some_and(is_definite), nodes.context.now());
             if let Some(answer) = answer {
                 then(answer).await;
             }
-            ballot.answered();
+            ballot.end_call();
         });
     }
 
-    /// The deadline of a holder that a majority keeps the name for, counted from `anchor`, for `ttl`.
-    pub(crate) fn until(&self, (anchor, ttl): Countdown) -> BootTime {
+    /// The holder's deadline if a majority keeps the name for `ttl` from `anchor`.
+    pub(crate) fn valid_until(&self, (anchor, ttl): Countdown) -> BootTime {
         deadline::valid_until(anchor, ttl, ttl, self.margin)
     }
 
-    /// Ends whatever the ballot has at one node, unless its holder may still believe in an earlier grant: that runs out by
-    /// itself.
-    async fn give_back(&self, node: usize, name: &LeaseName, ballot: &Ballot) {
-        if self.context.now() < ballot.until() {
-            ballot.unclear();
+    /// Releases the ballot's vote at one node, unless the holder may still rely on it for an earlier grant. It then
+    /// expires.
+    async fn release_unused_vote(&self, node: usize, name: &LeaseName, ballot: &Ballot) {
+        if self.context.now() < ballot.valid_until() {
+            ballot.mark_in_doubt();
         } else {
-            self.release_at(node, name, ballot).await;
+            self.release_vote(node, name, ballot).await;
         }
     }
 
-    /// Gives back what must not count. Renewals pass the node by until that is done.
-    pub(crate) async fn dismiss(&self, node: usize, name: &LeaseName, ballot: &Ballot) {
-        ballot.dismiss(node);
-        if self.release_at(node, name, ballot).await {
-            ballot.gone(node);
+    /// Releases a vote that must not count. Renewals skip the node until the release is confirmed.
+    pub(crate) async fn release_invalid_vote(&self, node: usize, name: &LeaseName, ballot: &Ballot) {
+        ballot.exclude(node);
+        if self.release_vote(node, name, ballot).await {
+            ballot.include(node);
         }
     }
 
-    async fn release_at(&self, node: usize, name: &LeaseName, ballot: &Ballot) -> bool {
+    async fn release_vote(&self, node: usize, name: &LeaseName, ballot: &Ballot) -> bool {
         let claim = Claim::new(name.clone(), ballot.owner, None);
         let released = self.stores[node].release(&ReleaseRequest::new(claim, self.context.now())).await;
         if released.is_err() {
-            ballot.unclear();
+            ballot.mark_in_doubt();
         }
         released.is_ok()
     }
 
-    /// Ends a ballot that has failed, at every node but those that have nothing of it. Does not wait.
-    pub(crate) fn take_back(
+    /// Closes a failed ballot and releases its votes, skipping the nodes that are known to have none. Does not wait.
+    pub(crate) fn abort_ballot(
         self: &Arc<Self>,
         name: &LeaseName,
         ballot: &Arc<Ballot>,
-        has_nothing: impl Fn(usize) -> bool,
+        has_no_vote: impl Fn(usize) -> bool,
     ) {
-        ballot.end();
-        for node in (0..self.stores.len()).filter(|node| !has_nothing(*node)) {
+        ballot.close();
+        for node in (0..self.stores.len()).filter(|node| !has_no_vote(*node)) {
             let (nodes, ballot, name) = (Arc::clone(self), Arc::clone(ballot), name.clone());
-            ballot.sent();
+            ballot.begin_call();
             self.context.io().spawn(async move {
-                nodes.give_back(node, &name, &ballot).await;
-                ballot.answered();
+                nodes.release_unused_vote(node, &name, &ballot).await;
+                ballot.end_call();
             });
         }
     }
 
-    /// Ends a ballot that its holder has left at every node, and waits for a majority.
+    /// Releases the votes of a ballot that its holder has closed, and waits for a majority.
     pub(crate) async fn release(
         self: &Arc<Self>,
         request: &ReleaseRequest,
@@ -400,28 +405,28 @@ impl Nodes {
         let release = Arc::new(release);
         let release_at = |nodes: Arc<Self>, node: usize| {
             let (release, ballot) = (Arc::clone(&release), Arc::clone(ballot));
-            ballot.sent();
+            ballot.begin_call();
             async move {
                 let released = nodes.stores[node].release(&release).await;
                 if released.is_err() {
-                    ballot.unclear();
+                    ballot.mark_in_doubt();
                 }
-                ballot.answered();
+                ballot.end_call();
                 released
             }
         };
-        let said = self.ask_until(1, release_at, view::is_release_undecided);
-        self.of_majority("release", Some(&request.claim.name), said.await)
+        let responses = self.broadcast_until(1, release_at, view::is_release_undecided);
+        self.require_majority("release", Some(&request.claim.name), responses.await)
     }
 }
 
-/// Whether the call can reach the node no more.
-pub(crate) fn is_clear<T>(answer: &Result<T, BackendError>) -> bool {
+/// Whether the call's outcome is known, so that it cannot reach the node later.
+pub(crate) fn is_definite<T>(answer: &Result<T, BackendError>) -> bool {
     answer.as_ref().err().is_none_or(|error| error.effect() == Effect::None)
 }
 
-/// Whether the node provably has nothing of the owner who asked.
-pub(crate) fn is_free(answer: &Result<Attempt, BackendError>) -> bool {
+/// Whether the node certainly holds no vote for the requesting owner.
+pub(crate) fn holds_no_vote(answer: &Result<Attempt, BackendError>) -> bool {
     match answer {
         Ok(Attempt::Granted(_)) => false,
         Ok(Attempt::Held(_)) => true,

@@ -60,12 +60,12 @@ impl Nodes {
         }
     }
 
-    /// Call it after a response: fails if that response must not count.
-    pub(crate) async fn refuse_restarted(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
+    /// Fails if the node has restarted. Call it after a response, which must then not count.
+    pub(crate) async fn check_not_restarted(self: &Arc<Self>, node: usize) -> Result<(), BackendError> {
         if !self.has_restarted(node).await? {
             return Ok(());
         }
-        self.look_after(node);
+        self.spawn_readmission(node);
         Err(self.restarted())
     }
 
@@ -74,7 +74,7 @@ impl Nodes {
             "this node has restarted and may have lost its last writes, so it is in quarantine. It votes again {:?} (max_ttl) after the restart",
             self.quarantine.max_ttl
         );
-        // why: the caller releases what the node has granted.
+        // why: the caller releases the vote.
         refusal(ErrorKind::Unavailable, "vote", message)
     }
 

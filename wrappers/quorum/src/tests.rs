@@ -148,19 +148,19 @@ async fn other_terms_are_refused_though_the_ids_were_late() {
 #[tokio::test]
 async fn a_member_of_another_quorum_has_no_vote_though_its_ids_were_late() {
     let watchdog = Watchdog::start().expect("threads");
-    let ([a, b, c], [stranger, ..]) = (founded(&watchdog).await, founded(&watchdog).await);
+    let ([a, b, c], [foreign, ..]) = (founded(&watchdog).await, founded(&watchdog).await);
     // A holder with the votes of these two.
     for node in [&a, &b] {
         assert!(matches!(acquire(&**node, &watchdog).await, Ok(Attempt::Granted(_))));
     }
-    let nodes = [stranger, b, c];
+    let nodes = [foreign, b, c];
     let mixed = connect_without(&nodes[..1], &nodes, MAX_TTL, &watchdog).await;
     let attempt = acquire(&mixed, &watchdog).await;
     assert!(!matches!(attempt, Ok(Attempt::Granted(_))), "a second holder");
 }
 
 #[tokio::test]
-async fn a_longer_ttl_waits_for_a_majority_that_has_no_earlier_call_under_way() {
+async fn a_longer_ttl_waits_for_a_majority_that_has_no_earlier_call_in_flight() {
     let watchdog = Watchdog::start().expect("threads");
     let nodes = founded(&watchdog).await;
     let quorum = connect(&nodes, MAX_TTL, &watchdog).await;

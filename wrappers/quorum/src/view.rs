@@ -1,7 +1,7 @@
-//! One answer made of what the nodes show.
+//! Merges the nodes' responses into the quorum's response.
 //!
-//! Each node shows the token that it issued itself. The holder's is the one in the middle: it is not below what a majority
-//! has issued, and a majority stores it (see [`choose`](crate::decide::choose)).
+//! Each node shows the token that it issued itself. The holder's token is their median: it is not below what a majority has
+//! issued, and a majority stores it (see [`choose`](crate::decide::choose)).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,61 +14,60 @@ use leasehold_core::{
 
 use crate::decide::majority;
 use crate::movable::shows_seal;
-use crate::nodes::{Said, refusal};
+use crate::nodes::{Responses, refusal};
 
-/// Under this key a holder tells who it is, where it goes on under another id.
+/// The note with a holder's own fingerprint, if its ballot uses another owner ID.
 const OWNER_KEY: &str = "leasehold:owner";
 
-/// Under this key a holder tells its token to a node that it takes after the grant, and that issues a later one.
+/// The note with the grant's token on a repaired vote, for which the node issues a later token.
 const TOKEN_KEY: &str = "leasehold:granted";
 
-/// Names that begin so are the quorum's own.
+/// The prefix of the quorum's internal names.
 pub(crate) const RESERVED: &str = "leasehold:quorum/";
 
-/// One of the quorum's own names.
+/// An internal name.
 pub(crate) fn reserved(what: &str) -> Result<LeaseName, BackendError> {
     let illegal = |e: NameError| {
-        // why: nobody has been asked.
+        // why: nothing was sent.
         refusal(ErrorKind::Other, "name", format!("{what}: {e}"))
     };
     LeaseName::new(format!("{RESERVED}{what}")).map_err(illegal)
 }
 
-/// What a holder tells the nodes when it asks them as `used`.
-pub(crate) fn marked(info: &HolderInfo, owner: OwnerId, used: OwnerId) -> HolderInfo {
+/// The holder information for a ballot of `owner` under the ID `used`.
+pub(crate) fn with_owner(info: &HolderInfo, owner: OwnerId, used: OwnerId) -> HolderInfo {
     if owner == used { info.clone() } else { info.with_note(OWNER_KEY, owner.fingerprint()) }
 }
 
-/// What the holder of `token` tells a node that it repairs.
+/// The holder information for repairing a vote of the grant with `token`.
 pub(crate) fn with_token(info: &HolderInfo, token: Token) -> HolderInfo {
     info.with_note(TOKEN_KEY, token.to_string())
 }
 
-/// Whether these answers show a holder whose token depends on nodes that have not answered.
+/// Whether these responses show a holder whose token depends on the nodes that have not responded.
 pub(crate) fn is_ambiguous<'a>(seen: impl Iterator<Item = &'a Inspection>, nodes: usize) -> bool {
     let views: Vec<HolderView> = seen.filter_map(|seen| seen.holder().cloned()).collect();
     let is_empty = views.is_empty();
     !is_empty && holder(views.into_iter(), nodes, nodes).is_none_or(|(_, votes)| votes < majority(nodes))
 }
 
-/// Whether these refusals show one holder under tokens that do not tell which is its own.
+/// Whether these refusals show a holder, but with tokens that do not determine its own.
 pub(crate) fn tokens_differ(seen: &[Contention], nodes: usize) -> bool {
     let mut views = seen.iter().filter_map(|contention| contention.holder.clone()).peekable();
     views.peek().is_some() && holder(views, nodes, nodes).is_none()
 }
 
-/// Whether it depends on the nodes that have not answered a release if a majority had the grant.
-pub(crate) fn is_release_undecided(said: &Said<Released>) -> bool {
-    let answers = || said.iter().flatten().flatten();
+/// Whether only the missing responses to a release can show if a majority held the grant.
+pub(crate) fn is_release_undecided(responses: &Responses<Released>) -> bool {
+    let answers = || responses.iter().flatten().flatten();
     let ended = answers().filter(|answer| matches!(answer, Released::Released)).count();
-    ended.max(answers().count() - ended) < majority(said.len())
+    ended.max(answers().count() - ended) < majority(responses.len())
 }
 
-/// The holder that most nodes show, and how many do. Of the nodes beyond `answered` it is assumed that they took no part
-/// in the grant: pass `nodes` to assume nothing.
+/// The holder with the most votes, and their number. Nodes beyond the `answered` ones are assumed not to have voted for
+/// it: pass `nodes` to assume nothing.
 ///
-/// None where its token cannot be told: it is coming or leaving, and nodes that have nothing of it would have shown which
-/// token is the one in the middle.
+/// `None` if its token is undetermined: it is acquiring or releasing, and the median depends on votes that are missing.
 fn holder(
     views: impl Iterator<Item = HolderView>,
     answered: usize,
@@ -85,116 +84,116 @@ fn holder(
         by_owner.entry(view.fingerprint.clone()).or_default().push(view);
     }
     let mut views = by_owner.into_values().max_by_key(Vec::len)?;
-    let middle = majority(nodes).min(views.len()) - 1;
+    let median = majority(nodes).min(views.len()) - 1;
     let mut left: Vec<Option<Duration>> = views.iter().map(|view| view.remaining).collect();
     left.sort_unstable_by_key(|left| std::cmp::Reverse(*left));
     views.sort_by_key(|view| view.token);
     let votes = views.len();
-    let lowest = middle.saturating_sub(answered.saturating_sub(votes));
-    if views[lowest].token != views[middle].token {
+    let lowest = median.saturating_sub(answered.saturating_sub(votes));
+    if views[lowest].token != views[median].token {
         return None;
     }
-    let mut view = views.swap_remove(middle);
-    view.remaining = left[middle];
+    let mut view = views.swap_remove(median);
+    view.remaining = left[median];
     Some((view, votes))
 }
 
-/// When a majority is free, of nodes that are free then; none when that is now, or cannot be told.
+/// The time until a majority is free, given that of each node. `None` if it is free now, or the time is unknown.
 fn free_in(mut times: Vec<Duration>, nodes: usize) -> Option<Duration> {
     times.sort_unstable();
     times.get(majority(nodes) - 1).copied().filter(|time| !time.is_zero())
 }
 
-/// Names as a majority has them, of the nodes' lists of at most `limit`, and the name after which the nodes have more.
+/// Merges the nodes' pages of at most `limit` names. Also returns the name after which a node may have more.
 pub(crate) fn listed(
     lists: Vec<Vec<Inspection>>,
     limit: usize,
     nodes: usize,
 ) -> (Vec<Inspection>, Option<LeaseName>) {
     let answered = lists.len();
-    // Beyond it a node may have names that it has not told yet.
+    // Beyond this name, a node may have names that it has not listed yet.
     let full = lists.iter().filter(|list| list.len() >= limit);
     let end = full.filter_map(|list| Some(list.last()?.name.clone())).min();
     let mut names: BTreeMap<LeaseName, Vec<Inspection>> = BTreeMap::new();
     for seen in lists.into_iter().flatten() {
-        let is_told = end.as_ref().is_none_or(|end| seen.name <= *end);
-        if is_told && !seen.name.as_str().starts_with(RESERVED) {
+        let is_complete = end.as_ref().is_none_or(|end| seen.name <= *end);
+        if is_complete && !seen.name.as_str().starts_with(RESERVED) {
             names.entry(seen.name.clone()).or_default().push(seen);
         }
     }
     let taken = names.into_iter().filter_map(|(name, mut seen)| {
         seen.resize_with(answered, || Inspection::free(name.clone()));
-        let one = inspection(&name, seen, nodes);
-        (one.free_in.is_some() || !one.holders.is_empty()).then_some(one)
+        let merged = inspection(&name, seen, nodes);
+        (merged.free_in.is_some() || !merged.holders.is_empty()).then_some(merged)
     });
     (taken.collect(), end)
 }
 
-/// What a node has of a holder.
+/// A node's vote for a given holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Has {
-    /// A grant under the token that this node issued.
+pub(crate) enum StoredVote {
+    /// A vote with the token that this node issued.
     Token(Token),
-    Nothing,
-    /// It did not answer.
+    Missing,
+    /// The node did not respond.
     Unknown,
 }
 
-/// What each node has of the holder with this fingerprint.
-pub(crate) fn tokens_of(fingerprint: &str, at_nodes: &[Option<Inspection>]) -> Vec<Has> {
+/// Each node's vote for the holder with this fingerprint.
+pub(crate) fn votes_for(fingerprint: &str, at_nodes: &[Option<Inspection>]) -> Vec<StoredVote> {
     let token = |seen: &Inspection| {
         let mut holder = seen.holder()?.clone();
         let shown = holder.info.take_note(OWNER_KEY).unwrap_or(holder.fingerprint);
-        (shown == fingerprint).then_some(Has::Token(holder.token))
+        (shown == fingerprint).then_some(StoredVote::Token(holder.token))
     };
-    let has = |seen: &Option<Inspection>| match seen {
-        Some(seen) => token(seen).unwrap_or(Has::Nothing),
-        None => Has::Unknown,
+    let vote = |seen: &Option<Inspection>| match seen {
+        Some(seen) => token(seen).unwrap_or(StoredVote::Missing),
+        None => StoredVote::Unknown,
     };
-    at_nodes.iter().map(has).collect()
+    at_nodes.iter().map(vote).collect()
 }
 
-/// Why an attempt was refused that `mine` nodes had granted.
-pub(crate) fn contention(seen: Vec<Contention>, mine: usize, nodes: usize) -> Contention {
-    let mut times = vec![Duration::ZERO; mine];
+/// Merges the refusals of an attempt that received `granted` votes.
+pub(crate) fn contention(seen: Vec<Contention>, granted: usize, nodes: usize) -> Contention {
+    let mut times = vec![Duration::ZERO; granted];
     times.extend(seen.iter().filter_map(|contention| contention.remaining));
     let holders = seen.into_iter().filter_map(|contention| contention.holder);
-    // Others may be refused as well: who has fewer votes than a majority may never be granted the name.
+    // An owner without a majority is no holder: it may be refused too.
     let holder = holder(holders, nodes, nodes).filter(|(_, votes)| *votes >= majority(nodes));
     Contention::new(holder.map(|(view, _)| view), free_in(times, nodes))
 }
 
 /// A name as a majority holds it.
 pub(crate) fn inspection(name: &LeaseName, seen: Vec<Inspection>, nodes: usize) -> Inspection {
-    let mut one = Inspection::free(name.clone());
+    let mut merged = Inspection::free(name.clone());
     let (answered, silent) = (seen.len(), nodes - seen.len());
-    one.free_in = free_in(seen.iter().map(|seen| seen.free_in.unwrap_or_default()).collect(), nodes);
-    one.token_floor = seen.iter().filter_map(|seen| seen.token_floor).max();
+    merged.free_in = free_in(seen.iter().map(|seen| seen.free_in.unwrap_or_default()).collect(), nodes);
+    merged.token_floor = seen.iter().filter_map(|seen| seen.token_floor).max();
     let on_sealed: Vec<HolderView> =
         seen.iter().filter(|seen| shows_seal(seen)).flat_map(|seen| seen.holders.clone()).collect();
     let holders = seen.into_iter().flat_map(|seen| seen.holders);
-    // The votes of an attempt that is refused may be seen before they are given back.
+    // A refused attempt's votes may be visible until they are released.
     let is_majority = |votes: usize| votes + silent >= majority(nodes);
-    one.holders.extend(
+    merged.holders.extend(
         holder(holders, answered, nodes).filter(|(_, votes)| is_majority(*votes)).map(|(view, _)| view),
     );
     // One vote from before the seal may still become a grant, with the unsealed nodes.
-    if one.holders.is_empty()
+    if merged.holders.is_empty()
         && let Some((view, _)) = holder(on_sealed.into_iter(), 0, nodes)
     {
-        one.free_in = one.free_in.max(view.remaining);
-        one.holders.push(view);
+        merged.free_in = merged.free_in.max(view.remaining);
+        merged.holders.push(view);
     }
-    one
+    merged
 }
 
-/// What a release has come to. Where this client knew of no grant `to_end`, what fewer nodes than a majority have released was
-/// left of a refused attempt, or of an earlier release.
-pub(crate) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Released {
+/// Merges the responses to a release. Unless this client `had_grant`, a minority of released votes was left over from a
+/// refused attempt or an earlier release.
+pub(crate) fn released(answers: Vec<Released>, had_grant: bool, nodes: usize) -> Released {
     let answered = answers.len();
     let ended = answers.iter().filter(|answer| matches!(answer, Released::Released)).count();
     // A leftover vote must not hide that the grant was over at a majority.
-    if answered - ended < majority(nodes) && ended >= if to_end { 1 } else { majority(nodes) } {
+    if answered - ended < majority(nodes) && ended >= if had_grant { 1 } else { majority(nodes) } {
         return Released::Released;
     }
     let others: Vec<Option<HolderView>> = answers
@@ -204,12 +203,12 @@ pub(crate) fn released(answers: Vec<Released>, to_end: bool, nodes: usize) -> Re
             _ => None,
         })
         .collect();
-    // Fewer than a majority, and what is left of somebody's attempt: nobody holds the name.
+    // A minority of votes is left over from another attempt, and is no holder.
     let is_majority = |votes: usize| votes + (nodes - answered) >= majority(nodes);
     if !is_majority(others.len()) {
         return Released::AlreadyReleased;
     }
-    // A majority may keep the name for nobody, while a slow node still has a vote.
+    // A majority may keep the name without a holder, while a slow node still has a vote.
     let by = holder(others.into_iter().flatten(), nodes, nodes).filter(|(_, votes)| is_majority(*votes));
     Released::NotHeld { by: by.map(|(view, _)| view) }
 }
@@ -232,16 +231,16 @@ mod tests {
     }
 
     #[test]
-    fn the_holder_is_whom_a_majority_shows() {
+    fn the_holder_needs_a_majority() {
         let [a, b] = [(); 2].map(|()| OwnerId::random());
         let nodes =
             [vec![view(&a, 7, 9)], vec![view(&a, 7, 8)], vec![view(&a, 7, 7)], vec![view(&b, 9, 60)], vec![]];
         let name = "job".parse().expect("legal");
-        let one = inspection(&name, nodes.into_iter().map(held).collect(), 5);
-        let holder = one.holder().expect("three of five");
+        let merged = inspection(&name, nodes.into_iter().map(held).collect(), 5);
+        let holder = merged.holder().expect("three of five");
         assert_eq!((&holder.fingerprint, holder.token.get()), (&a.fingerprint(), 7));
         assert_eq!(holder.remaining, Some(Duration::from_secs(7)), "a majority holds it no longer");
-        assert_eq!(one.free_in, Some(Duration::from_secs(8)), "then three are free");
+        assert_eq!(merged.free_in, Some(Duration::from_secs(8)), "then three are free");
 
         let split = [vec![view(&a, 7, 9)], vec![view(&b, 3, 8)], vec![]].into_iter().map(held).collect();
         assert!(inspection(&name, split, 3).holders.is_empty(), "two attempts that will both be refused");
@@ -255,30 +254,30 @@ mod tests {
             for (seen, is_sealed) in seen.iter_mut().zip(is_sealed) {
                 seen.token_floor = Token::from_parts(1, if is_sealed { Token::NATIVE_MAX } else { 7 }).ok();
             }
-            let one = inspection(&"job".parse().expect("legal"), seen.into(), 3);
-            (one.holders.len(), one.free_in.is_some())
+            let merged = inspection(&"job".parse().expect("legal"), seen.into(), 3);
+            (merged.holders.len(), merged.free_in.is_some())
         };
         assert_eq!(holders([true, true, false]), (1, true), "the third node can complete the majority");
         assert_eq!(holders([false, true, true]), (0, false), "no other node can vote for it");
     }
 
     #[test]
-    fn a_list_ends_where_a_node_has_more_to_tell() {
+    fn a_list_ends_where_a_node_has_more() {
         let owner = OwnerId::random();
         let list = |names: &[&str]| -> Vec<Inspection> {
-            let one = |name: &&str| {
+            let merged = |name: &&str| {
                 let mut seen = held(vec![view(&owner, 7, 9)]);
                 seen.name = name.parse().expect("legal");
                 seen
             };
-            names.iter().map(one).collect()
+            names.iter().map(merged).collect()
         };
         let names = |lists, limit| {
             let (listed, end) = listed(lists, limit, 3);
             let names: Vec<String> = listed.into_iter().map(|seen| seen.name.to_string()).collect();
             (names, end.map(|end| end.to_string()))
         };
-        // The first node has not told of d yet, which a majority holds all the same.
+        // The first node has not listed d yet, although a majority holds it.
         let (found, end) = names(vec![list(&["a", "b"]), list(&["b", "d"]), list(&["b", "d"])], 2);
         assert_eq!((found, end.as_deref()), (vec!["b".to_owned()], Some("b")));
         let (found, end) = names(vec![list(&["d"]), list(&["d"]), list(&["leasehold:quorum/0"])], 2);
@@ -286,17 +285,17 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_cannot_be_told_is_not_shown() {
+    fn an_undetermined_token_is_not_shown() {
         let owner = OwnerId::random();
         let views = |tokens: &[u64]| tokens.iter().map(|n| view(&owner, *n, 9)).collect::<Vec<_>>();
         let token = |tokens, answered| {
             holder(views(tokens).into_iter(), answered, 5).map(|(view, _)| view.token.get())
         };
         assert_eq!(token(&[1, 2, 3, 8, 9], 5), Some(3));
-        // It may have been granted any of these: two nodes have nothing of it any more.
+        // Its token may be any of these, because two of its votes are gone.
         assert_eq!(token(&[3, 8, 9], 5), None);
         assert_eq!(token(&[7, 7, 7], 5), Some(7));
-        assert_eq!(token(&[3, 8, 9], 3), Some(9), "two are silent, and nobody knows better");
+        assert_eq!(token(&[3, 8, 9], 3), Some(9), "two silent nodes are assumed not to have voted");
     }
 
     #[test]
@@ -329,11 +328,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_of_an_attempt_holds_nothing() {
+    fn leftover_votes_are_no_holder() {
         let left = |n: usize| {
-            let mut said = vec![Released::AlreadyReleased; 5 - n];
-            said.extend((0..n).map(|_| Released::NotHeld { by: Some(view(&OwnerId::random(), 7, 9)) }));
-            released(said, true, 5)
+            let mut responses = vec![Released::AlreadyReleased; 5 - n];
+            responses.extend((0..n).map(|_| Released::NotHeld { by: Some(view(&OwnerId::random(), 7, 9)) }));
+            released(responses, true, 5)
         };
         assert!(matches!(left(2), Released::AlreadyReleased));
         assert!(matches!(left(3), Released::NotHeld { .. }));
@@ -355,7 +354,7 @@ mod tests {
     fn a_holder_under_another_id_is_shown_as_itself() {
         let [owner, used] = [(); 2].map(|()| OwnerId::random());
         let mut seen = view(&used, 7, 9);
-        seen.info = marked(&HolderInfo::new("web-1", [("why", "test")]).expect("legal"), owner, used);
+        seen.info = with_owner(&HolderInfo::new("web-1", [("why", "test")]).expect("legal"), owner, used);
         let (seen, _) = holder([seen].into_iter(), 1, 3).expect("one");
         assert_eq!(seen.fingerprint, owner.fingerprint());
         assert_eq!(seen.info.meta().collect::<Vec<_>>(), [("why", "test")]);
