@@ -21,6 +21,7 @@ use tokio::sync::watch;
 
 use self::facets::Counted;
 use crate::history::Recorder;
+use crate::interceptor::{Backend, Interceptor};
 use crate::recorded::Recorded;
 
 mod facets;
@@ -94,6 +95,8 @@ struct Control {
 
 #[derive(Debug)]
 struct FaultState {
+    /// The store's name, for errors.
+    store_name: &'static str,
     control: Mutex<Control>,
     /// Counts the openings: what is held goes on at the next one.
     opened: watch::Sender<u64>,
@@ -103,12 +106,21 @@ impl FaultState {
     fn control(&self) -> MutexGuard<'_, Control> {
         self.control.lock().unwrap_or_else(PoisonError::into_inner)
     }
+
+    fn broken(&self, op: &'static str, effect: Effect) -> BackendError {
+        // why: with `Effect::None` the request was refused before the store saw it.
+        let message = "the connection was cut on purpose";
+        BackendError::new(ErrorKind::Unavailable, effect, self.store_name, op, message)
+    }
 }
 
 /// Wraps any backend to count its requests and inject faults. Clones share all state.
 #[derive(Clone)]
 pub struct Faulty {
-    inner: Counted,
+    /// Without a recorder, so that [`Faulty::recording`] can replace it.
+    unrecorded: Backend,
+    /// Serves the facets. Lease calls meet their fate here, and then go straight to its store.
+    inner: Interceptor<Counted>,
     profile: Profile,
     context: BackendContext,
     has_recovery_delay: bool,
@@ -117,11 +129,13 @@ pub struct Faulty {
 impl Faulty {
     /// Wraps a backend; `context` is the one that it was created with.
     pub fn new(inner: Arc<dyn LeaseBackend>, context: BackendContext) -> Self {
-        let shared = FaultState { control: Mutex::default(), opened: watch::Sender::new(0) };
         let profile = inner.profile().clone();
-        let store = Recorded::new(inner, context.clone(), Recorder::new());
+        let shared =
+            FaultState { store_name: profile.name, control: Mutex::default(), opened: watch::Sender::new(0) };
+        let store = Recorded::wrap(Arc::clone(&inner), context.clone(), Recorder::new());
         Faulty {
-            inner: Counted { store, shared: Arc::new(shared) },
+            unrecorded: inner,
+            inner: Interceptor { store, hook: Counted { shared: Arc::new(shared) } },
             profile,
             context,
             has_recovery_delay: true,
@@ -131,7 +145,7 @@ impl Faulty {
     /// Records requests and responses in `recorder`, which other wrappers can share.
     #[must_use]
     pub fn recording(mut self, recorder: Recorder) -> Self {
-        self.inner.store = self.inner.store.with_recorder(recorder);
+        self.inner.store = Recorded::wrap(Arc::clone(&self.unrecorded), self.context.clone(), recorder);
         self
     }
 
@@ -149,12 +163,12 @@ impl Faulty {
 
     /// The store itself, for calls that their callers leave alone: they meet no fate, and nobody waits for their end.
     pub(crate) fn behind(&self) -> &dyn LeaseBackend {
-        &self.inner.store
+        &*self.inner.store
     }
 
     /// Whether `other` is a clone of this one.
     pub(crate) fn is_same(&self, other: &Faulty) -> bool {
-        Arc::ptr_eq(&self.inner.shared, &other.inner.shared)
+        Arc::ptr_eq(&self.inner.hook.shared, &other.inner.hook.shared)
     }
 
     /// The margin of the store itself, whatever profile is shown.
@@ -187,7 +201,7 @@ impl Faulty {
     pub fn open(&self) {
         self.control().refuses_facets = false;
         self.control().fates.clear();
-        self.inner.shared.opened.send_modify(|n| *n += 1);
+        self.inner.hook.shared.opened.send_modify(|n| *n += 1);
     }
 
     /// Drops all later notifications, so that a waiter wakes only when the holder's remaining time has
@@ -240,7 +254,7 @@ impl Faulty {
     }
 
     fn control(&self) -> MutexGuard<'_, Control> {
-        self.inner.shared.control()
+        self.inner.hook.shared.control()
     }
 
     /// Notes a call and draws its fate.
@@ -267,13 +281,7 @@ impl Faulty {
         let mut control = self.control();
         control.running += 1;
         control.begun += 1;
-        Running { shared: Arc::clone(&self.inner.shared), parked: false }
-    }
-
-    fn broken(&self, op: &'static str, effect: Effect) -> BackendError {
-        // why: with `Effect::None` the request was refused before the store saw it.
-        let message = "the connection was cut on purpose";
-        BackendError::new(ErrorKind::Unavailable, effect, self.inner.store.profile().name, op, message)
+        Running { shared: Arc::clone(&self.inner.hook.shared), parked: false }
     }
 
     /// One call under its fate. `call` is not polled before the request is let through.
@@ -284,18 +292,18 @@ impl Faulty {
         op: &'static str,
         call: impl Future<Output = T>,
     ) -> Result<T, BackendError> {
-        let mut opened = self.inner.shared.opened.subscribe();
+        let mut opened = self.inner.hook.shared.opened.subscribe();
         match fate {
             Fate::Pass => Ok(call.await),
             Fate::DropRequest => running.forever().await,
-            Fate::Refuse => Err(self.broken(op, Effect::None)),
+            Fate::Refuse => Err(self.inner.hook.shared.broken(op, Effect::None)),
             Fate::LoseReply => {
                 call.await;
                 running.forever().await
             }
             Fate::BreakReply => {
                 call.await;
-                Err(self.broken(op, Effect::Unknown))
+                Err(self.inner.hook.shared.broken(op, Effect::Unknown))
             }
             Fate::HoldRequest => {
                 running.held(&mut opened).await;

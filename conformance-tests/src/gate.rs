@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
-    Inspection, LeaseAdmin, LeaseBackend, LeaseName, Page, Profile, ReleaseRequest, Released, RenewAnswer,
-    Renewal, Token, Waiter, async_trait,
-};
+use leasehold_core::{LeaseBackend, async_trait};
 use tokio::sync::watch;
+
+use crate::interceptor::{Backend, Hook, Interceptor};
 
 /// How often a blocked thread checks whether the gate has opened.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -63,7 +61,7 @@ impl Gate {
     /// Makes each lease, admin and fenced call of `backend` one request. Use it for the parts of a backend
     /// that is built from other backends.
     pub fn wrap(&self, backend: Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend> {
-        Arc::new(Behind { gate: self.clone(), backend })
+        Arc::new(Interceptor { store: backend, hook: self.clone() })
     }
 
     /// Counts a request, and returns whether it has to wait.
@@ -100,136 +98,16 @@ impl Gate {
     }
 }
 
-/// A backend behind a gate.
-#[derive(Debug)]
-struct Behind {
-    gate: Gate,
-    backend: Arc<dyn LeaseBackend>,
-}
-
-impl Behind {
-    async fn leases(&self) -> &dyn LeaseBackend {
-        self.gate.request().await;
-        &*self.backend
-    }
-
-    async fn admin(&self) -> &dyn LeaseAdmin {
-        self.leases().await.facets().admin.expect("offered only if the backend has the facet")
-    }
-
-    async fn fenced(&self) -> &dyn FencedStore {
-        self.leases().await.facets().fenced.expect("offered only if the backend has the facet")
-    }
-}
-
 #[async_trait]
-impl LeaseBackend for Behind {
-    fn profile(&self) -> &Profile {
-        self.backend.profile()
+impl Hook for Gate {
+    async fn around<T: Send + 'static>(&self, call: impl Future<Output = T> + Send + 'static) -> T {
+        self.request().await;
+        call.await
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        self.leases().await.acquire(request).await
-    }
-
-    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        self.leases().await.renew(renewals).await
-    }
-
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        self.leases().await.release(request).await
-    }
-
-    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        self.leases().await.inspect(name).await
-    }
-
-    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        self.leases().await.waiter(request).await
-    }
-
-    fn facets(&self) -> Facets<'_> {
-        let mut facets = self.backend.facets();
-        facets.admin = facets.admin.map(|_| self as _);
-        facets.fenced = facets.fenced.map(|_| self as _);
-        facets
-    }
-
-    async fn close(&self) {
-        self.backend.close().await;
-    }
-}
-
-#[async_trait]
-impl LeaseAdmin for Behind {
-    async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
-        self.admin().await.list(prefix, page).await
-    }
-
-    async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
-        self.admin().await.force_release(request).await
-    }
-
-    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
-        self.admin().await.raise_floor(name, token).await
-    }
-
-    async fn raise_epoch(&self) -> Result<u64, BackendError> {
-        self.admin().await.raise_epoch().await
-    }
-
-    async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        self.admin().await.collect_garbage().await
-    }
-
-    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
-        self.admin().await.forget_fenced(name, mark).await
-    }
-
-    async fn prepare(&self) -> Result<(), BackendError> {
-        self.admin().await.prepare().await
-    }
-
-    async fn probe(&self) -> Result<(), BackendError> {
-        self.admin().await.probe().await
-    }
-}
-
-#[async_trait]
-impl FencedStore for Behind {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fenced().await.advance(name, token).await
-    }
-
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        self.fenced().await.put(name, key, value, token).await
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
-        self.fenced().await.get(name, key).await
-    }
-
-    async fn get_or_put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-    ) -> Result<Option<FencedValue>, BackendError> {
-        self.fenced().await.get_or_put(name, key, value).await
-    }
-
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
-        self.fenced().await.list(name, prefix).await
-    }
-
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        self.fenced().await.purge(name, token).await
+    /// Not a request, so that a stalled client can be closed.
+    async fn close(&self, store: Backend) {
+        store.close().await;
     }
 }
 

@@ -9,13 +9,13 @@ use std::time::{Duration, SystemTime};
 
 use leasehold_core::backend::{Forgetful, Incarnation};
 use leasehold_core::{
-    AcquireRequest, Alarm, Attempt, BackendError, BootTime, Clock, Facets, ForceRelease, Inspection,
-    LeaseAdmin, LeaseBackend, LeaseName, Page, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    Token, Waiter, Watchdog, async_trait,
+    AcquireRequest, Alarm, Attempt, BootTime, Clock, Facets, ForceRelease, LeaseName, ReleaseRequest,
+    Released, RenewAnswer, Renewal, Waiter, Watchdog, async_trait,
 };
 use tokio::runtime::Runtime;
 
 use crate::case::check;
+use crate::interceptor::{Answer, Backend, Hook, Interceptor, force_release};
 use crate::{Bench, Failed, Node, system_clock};
 
 /// Less than a minute, by which a run may raise the tokens of a live store. Never behind: a certificate that was just
@@ -61,8 +61,8 @@ pub(crate) async fn node_ahead(bench: &Bench, skew: Skew) -> Result<Node, Failed
             );
         }
         let (bench, context) = (bench.clone(), threads.watchdog.context());
-        let backend = threads.run(async move { bench.store().connect(context).await }).await?;
-        Ok(Arc::new(Host { backend, boot, threads }) as Arc<dyn LeaseBackend>)
+        let store = threads.run(async move { bench.store().connect(context).await }).await?;
+        Ok(Arc::new(Interceptor { store, hook: Host { boot, threads } }) as Backend)
     };
     bench.node_over(connect).await
 }
@@ -126,55 +126,41 @@ impl Drop for Threads {
     }
 }
 
-/// A backend whose calls run on the host's threads.
+/// Runs a backend's calls on the host's threads. A call goes on there when its caller is cancelled.
 #[derive(Debug)]
 struct Host {
-    backend: Arc<dyn LeaseBackend>,
     /// How far its boot clock is ahead.
     boot: Duration,
     threads: Threads,
 }
 
-impl Host {
-    fn forgetful(&self) -> &dyn Forgetful {
-        self.backend.facets().forgetful.expect("offered only if the backend has the facet")
-    }
-}
-
-/// Runs `$call` on the host, with `$store` as its backend or its admin facet.
-macro_rules! on_host {
-    ($host:ident, admin $store:ident => $call:expr) => {
-        on_host!($host, backend => {
-            let $store = backend.facets().admin.expect("offered only if the backend has the facet");
-            $call
-        })
-    };
-    ($host:ident, $store:ident => $call:expr) => {{
-        let $store = Arc::clone(&$host.backend);
-        $host.threads.run(async move { $call.await }).await
-    }};
-}
-
 #[async_trait]
-impl LeaseBackend for Host {
-    fn profile(&self) -> &Profile {
-        self.backend.profile()
+impl Hook for Host {
+    fn facets(host: &Interceptor<Self>) -> Facets<'_> {
+        let (offered, mut facets) = (host.store.facets(), Facets::default());
+        facets.concurrent_calls = offered.concurrent_calls;
+        facets.admin = offered.admin.and(Some(host));
+        facets.forgetful = offered.forgetful.and(Some(host));
+        facets.grants_permits = offered.grants_permits;
+        facets
     }
 
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        let mut request = request.clone();
+    async fn around<T: Send + 'static>(&self, call: impl Future<Output = T> + Send + 'static) -> T {
+        self.threads.run(call).await
+    }
+
+    async fn acquire(&self, store: Backend, mut request: AcquireRequest) -> Answer<Attempt> {
         request.sent_at = request.sent_at + self.boot;
-        let mut attempt = on_host!(self, store => store.acquire(&request))?;
+        let mut attempt = self.around(async move { store.acquire(&request).await }).await?;
         if let Attempt::Granted(grant) = &mut attempt {
             grant.anchor = grant.anchor - self.boot;
         }
         Ok(attempt)
     }
 
-    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
-        let mut renewals = renewals.to_vec();
+    async fn renew(&self, store: Backend, mut renewals: Vec<Renewal>) -> Vec<Answer<RenewAnswer>> {
         renewals.iter_mut().for_each(|renewal| renewal.sent_at = renewal.sent_at + self.boot);
-        let mut answers = on_host!(self, store => store.renew(&renewals));
+        let mut answers = self.around(async move { store.renew(&renewals).await }).await;
         for answer in &mut answers {
             if let Ok(RenewAnswer::Renewed { anchor, .. }) = answer {
                 *anchor = *anchor - self.boot;
@@ -183,86 +169,40 @@ impl LeaseBackend for Host {
         answers
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        let mut request = request.clone();
+    async fn release(&self, store: Backend, mut request: ReleaseRequest) -> Answer<Released> {
         request.sent_at = request.sent_at + self.boot;
-        on_host!(self, store => store.release(&request))
+        self.around(async move { store.release(&request).await }).await
     }
 
-    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        let name = name.clone();
-        on_host!(self, store => store.inspect(&name))
-    }
-
-    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        let mut request = request.clone();
+    async fn waiter(&self, store: Backend, mut request: AcquireRequest) -> Answer<Box<dyn Waiter>> {
         request.sent_at = request.sent_at + self.boot;
-        on_host!(self, store => store.waiter(&request))
+        self.around(async move { store.waiter(&request).await }).await
     }
 
-    fn facets(&self) -> Facets<'_> {
-        let mut facets = Facets::default();
-        facets.concurrent_calls = self.backend.facets().concurrent_calls;
-        facets.admin = self.backend.facets().admin.map(|_| self as _);
-        facets.forgetful = self.backend.facets().forgetful.map(|_| self as _);
-        facets.grants_permits = self.backend.facets().grants_permits;
-        facets
+    async fn force_release(&self, store: Backend, mut request: ForceRelease) -> Answer<Released> {
+        request.sent_at = request.sent_at + self.boot;
+        self.around(force_release(store, request)).await
     }
+}
 
-    async fn close(&self) {
-        on_host!(self, store => store.close());
-    }
+fn forgetful(store: &Backend) -> &dyn Forgetful {
+    store.facets().forgetful.expect("offered only if the backend has the facet")
 }
 
 /// The note takes no time from the client, so its calls need not run on the host.
 #[async_trait]
-impl Forgetful for Host {
+impl Forgetful for Interceptor<Host> {
     fn incarnation(&self, name: &LeaseName) -> Option<Arc<Incarnation>> {
-        let mut seen = Arc::unwrap_or_clone(self.forgetful().incarnation(name)?);
-        seen.read = seen.read.start - self.boot..seen.read.end - self.boot;
+        let mut seen = Arc::unwrap_or_clone(forgetful(&self.store).incarnation(name)?);
+        seen.read = seen.read.start - self.hook.boot..seen.read.end - self.hook.boot;
         Some(Arc::new(seen))
     }
 
-    async fn recall(&self, incarnation: &Incarnation) -> Result<Option<Vec<u8>>, BackendError> {
-        self.forgetful().recall(incarnation).await
+    async fn recall(&self, incarnation: &Incarnation) -> Answer<Option<Vec<u8>>> {
+        forgetful(&self.store).recall(incarnation).await
     }
 
-    async fn remember(&self, incarnation: &Incarnation, note: &[u8]) -> Result<(), BackendError> {
-        self.forgetful().remember(incarnation, note).await
-    }
-}
-
-#[async_trait]
-impl LeaseAdmin for Host {
-    async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
-        let (prefix, page) = (prefix.to_owned(), page.clone());
-        on_host!(self, admin store => store.list(&prefix, &page))
-    }
-
-    async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
-        let mut request = request.clone();
-        request.sent_at = request.sent_at + self.boot;
-        on_host!(self, admin store => store.force_release(&request))
-    }
-
-    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
-        let name = name.cloned();
-        on_host!(self, admin store => store.raise_floor(name.as_ref(), token))
-    }
-
-    async fn raise_epoch(&self) -> Result<u64, BackendError> {
-        on_host!(self, admin store => store.raise_epoch())
-    }
-
-    async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        on_host!(self, admin store => store.collect_garbage())
-    }
-
-    async fn prepare(&self) -> Result<(), BackendError> {
-        on_host!(self, admin store => store.prepare())
-    }
-
-    async fn probe(&self) -> Result<(), BackendError> {
-        on_host!(self, admin store => store.probe())
+    async fn remember(&self, incarnation: &Incarnation, note: &[u8]) -> Answer<()> {
+        forgetful(&self.store).remember(incarnation, note).await
     }
 }

@@ -18,6 +18,7 @@ mod gate;
 mod harness;
 pub mod history;
 mod host;
+mod interceptor;
 mod limited;
 mod lossy_server;
 mod model;

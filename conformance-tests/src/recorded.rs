@@ -7,32 +7,27 @@
 use std::sync::Arc;
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Effect, ErrorKind, Facets,
-    Fenced, FencedStore, FencedValue, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseBackend,
-    LeaseName, Mode, Page, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Semaphore, Token, Waiter,
-    async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Effect, Fenced, FencedValue,
+    ForceRelease, HolderView, Inspection, LeaseName, Mode, ReleaseRequest, Released, RenewAnswer, Renewal,
+    Semaphore, Token, Waiter, async_trait,
 };
 
 use crate::history::{Action, Event, Kind, Open, Recorder};
+use crate::interceptor::{Answer, Backend, Hook, Interceptor, force_release};
 
 /// A request is recorded once for each permit that it may get, so larger semaphores are left out of the history.
 const RECORDED_SPAN_MAX: usize = 64;
 
-/// Any backend, with its calls recorded. Clones share everything.
-#[derive(Clone, Debug)]
+/// Records a backend's calls.
+#[derive(Debug)]
 pub(crate) struct Recorded {
-    inner: Arc<dyn LeaseBackend>,
     context: BackendContext,
     recorder: Recorder,
 }
 
 impl Recorded {
-    pub(crate) fn new(inner: Arc<dyn LeaseBackend>, context: BackendContext, recorder: Recorder) -> Self {
-        Recorded { inner, context, recorder }
-    }
-
-    pub(crate) fn with_recorder(self, recorder: Recorder) -> Self {
-        Recorded { recorder, ..self }
+    pub(crate) fn wrap(store: Backend, context: BackendContext, recorder: Recorder) -> Backend {
+        Arc::new(Interceptor { store, hook: Recorded { context, recorder } })
     }
 
     fn begin(&self, action: Action, name: &LeaseName, owner: &str, token: Option<Token>) -> Open {
@@ -58,9 +53,10 @@ impl Recorded {
     /// Records an attempt on each of `names`. Those that the store does not choose count as refused.
     async fn acquire_permits(
         &self,
+        store: Backend,
         request: &AcquireRequest,
         names: Vec<LeaseName>,
-    ) -> Result<Attempt, BackendError> {
+    ) -> Answer<Attempt> {
         let (until, is_recorded) =
             ((request.sent_at + request.store_ttl).as_nanos(), names.len() <= RECORDED_SPAN_MAX);
         let begin = |name: LeaseName| {
@@ -73,7 +69,7 @@ impl Recorded {
             (is_recorded.then(|| self.asks(Action::Acquire, &claim, until, None)), claim)
         };
         let attempts: Vec<_> = names.into_iter().map(begin).collect();
-        let answer = self.inner.acquire(request).await;
+        let answer = store.acquire(request).await;
         for (open, claim) in attempts {
             let granted = match &answer {
                 Ok(Attempt::Granted(grant)) => {
@@ -98,20 +94,6 @@ impl Recorded {
         }
         answer
     }
-
-    fn admin(&self) -> Result<&dyn LeaseAdmin, BackendError> {
-        self.inner.facets().admin.ok_or_else(|| self.missing())
-    }
-
-    fn fenced(&self) -> Result<&dyn FencedStore, BackendError> {
-        self.inner.facets().fenced.ok_or_else(|| self.missing())
-    }
-
-    pub(crate) fn missing(&self) -> BackendError {
-        // why: there is nothing that could have been asked.
-        let (kind, name) = (ErrorKind::Unsupported, self.inner.profile().name);
-        BackendError::new(kind, Effect::None, name, "facet", "this store has no such facet")
-    }
 }
 
 /// The earliest time at which a kept name is free. A store may count from when the request was sent.
@@ -133,7 +115,7 @@ fn shown(end: &mut Event, holder: Option<&HolderView>) {
     end.token = holder.map(|holder| holder.token.get());
 }
 
-fn released(open: Open, answer: &Result<Released, BackendError>, kept: Option<u64>, token: Option<Token>) {
+fn released(open: Open, answer: &Answer<Released>, kept: Option<u64>, token: Option<Token>) {
     match answer {
         Err(error) => failed(open, error),
         Ok(answer) => open.ok(|end: &mut Event| {
@@ -145,36 +127,22 @@ fn released(open: Open, answer: &Result<Released, BackendError>, kept: Option<u6
     }
 }
 
-fn written(open: Open, answer: &Result<Fenced, BackendError>) {
-    match answer {
-        // Refused for another reason than its token.
-        Err(error) if error.effect() == Effect::None => open.fail(|end| end.token = None),
-        Err(error) => failed(open, error),
-        Ok(Fenced::Accepted) => open.ok(|_| {}),
-        Ok(Fenced::Stale(_)) => open.fail(|_| {}),
-    }
-}
-
 #[async_trait]
-impl LeaseBackend for Recorded {
-    fn profile(&self) -> &Profile {
-        self.inner.profile()
-    }
-
-    async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        if let Some(names) = self.permits_of(request) {
-            return self.acquire_permits(request, names).await;
+impl Hook for Recorded {
+    async fn acquire(&self, store: Backend, request: AcquireRequest) -> Answer<Attempt> {
+        if let Some(names) = self.permits_of(&request) {
+            return self.acquire_permits(store, &request, names).await;
         }
         let until = (request.sent_at + request.store_ttl).as_nanos();
         let open = self.asks(Action::Acquire, &request.claim(), until, None);
         self.recorder.claim(request.claim());
-        if request.mode != Mode::Exclusive && self.inner.profile().refuse(request).is_ok() {
+        if request.mode != Mode::Exclusive && store.profile().refuse(&request).is_ok() {
             self.recorder.mark_not_exclusive(&request.name);
             if request.mode == Mode::Shared {
                 self.recorder.mark_reader(&request.name, &request.owner);
             }
         }
-        let answer = self.inner.acquire(request).await;
+        let answer = store.acquire(&request).await;
         match &answer {
             Err(error) => failed(open, error),
             Ok(Attempt::Granted(grant)) => open.ok(|end| {
@@ -189,13 +157,13 @@ impl LeaseBackend for Recorded {
         answer
     }
 
-    async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
+    async fn renew(&self, store: Backend, renewals: Vec<Renewal>) -> Vec<Answer<RenewAnswer>> {
         let open = renewals.iter().map(|renewal| {
             let until = (renewal.sent_at + renewal.store_ttl).as_nanos();
             self.asks(Action::Renew, &renewal.claim, until, renewal.token_floor)
         });
         let open: Vec<Open> = open.collect();
-        let answers = self.inner.renew(renewals).await;
+        let answers = store.renew(&renewals).await;
         // What is missing is never answered.
         for (open, answer) in open.into_iter().zip(&answers) {
             match answer {
@@ -209,11 +177,11 @@ impl LeaseBackend for Recorded {
         answers
     }
 
-    async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
+    async fn release(&self, store: Backend, request: ReleaseRequest) -> Answer<Released> {
         let claim = &request.claim;
         let kept = kept_until(request.sent_at, request.keep_for);
         let open = self.begin(Action::Release, &claim.name, &claim.owner.fingerprint(), None);
-        let answer = self.inner.release(request).await;
+        let answer = store.release(&request).await;
         if answer.is_ok() {
             self.recorder.unclaim(claim);
         }
@@ -221,9 +189,9 @@ impl LeaseBackend for Recorded {
         answer
     }
 
-    async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        let open = self.begin(Action::Look, name, "", None);
-        let answer = self.inner.inspect(name).await;
+    async fn inspect(&self, store: Backend, name: LeaseName) -> Answer<Inspection> {
+        let open = self.begin(Action::Look, &name, "", None);
+        let answer = store.inspect(&name).await;
         match &answer {
             Err(error) => failed(open, error),
             Ok(seen) => open.ok(|end| {
@@ -234,9 +202,9 @@ impl LeaseBackend for Recorded {
         answer
     }
 
-    async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
+    async fn waiter(&self, store: Backend, request: AcquireRequest) -> Answer<Box<dyn Waiter>> {
         let open = self.begin(Action::Wait, &request.name, &request.owner.fingerprint(), None);
-        match self.inner.waiter(request).await {
+        match store.waiter(&request).await {
             Ok(inner) => Ok(Box::new(Waiting { inner, open: Some(open) })),
             Err(error) => {
                 open.info();
@@ -245,19 +213,46 @@ impl LeaseBackend for Recorded {
         }
     }
 
-    fn facets(&self) -> Facets<'_> {
-        let mut facets = self.inner.facets();
-        if facets.admin.is_some() {
-            facets.admin = Some(self);
-        }
-        if facets.fenced.is_some() {
-            facets.fenced = Some(self);
-        }
-        facets
+    async fn force_release(&self, store: Backend, request: ForceRelease) -> Answer<Released> {
+        let (token, kept) = (Some(request.token), kept_until(request.sent_at, request.keep_for));
+        let open = self.begin(Action::Revoke, &request.name, "", token);
+        let answer = force_release(store, request).await;
+        released(open, &answer, kept, token);
+        answer
     }
 
-    async fn close(&self) {
-        self.inner.close().await;
+    async fn write(
+        &self,
+        name: &LeaseName,
+        token: Token,
+        call: impl Future<Output = Answer<Fenced>> + Send,
+    ) -> Answer<Fenced> {
+        let open = self.begin(Action::Write, name, "", Some(token));
+        let answer = call.await;
+        match &answer {
+            // Refused for another reason than its token.
+            Err(error) if error.effect() == Effect::None => open.fail(|end| end.token = None),
+            Err(error) => failed(open, error),
+            Ok(Fenced::Accepted) => open.ok(|_| {}),
+            Ok(Fenced::Stale(_)) => open.fail(|_| {}),
+        }
+        answer
+    }
+
+    async fn get_or_put(
+        &self,
+        name: &LeaseName,
+        call: impl Future<Output = Answer<Option<FencedValue>>> + Send,
+    ) -> Answer<Option<FencedValue>> {
+        let open = self.begin(Action::Write, name, "", None);
+        let answer = call.await;
+        match &answer {
+            // The store chose the token, in this call or before.
+            Ok(Some(found)) => open.end(Kind::Info, |end| end.token = Some(found.token.get())),
+            Ok(None) => open.fail(|_| {}),
+            Err(error) => failed(open, error),
+        }
+        answer
     }
 }
 
@@ -292,99 +287,5 @@ impl Drop for Waiting {
         if let Some(open) = self.open.take() {
             open.info();
         }
-    }
-}
-
-#[async_trait]
-impl LeaseAdmin for Recorded {
-    async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
-        self.admin()?.list(prefix, page).await
-    }
-
-    async fn force_release(&self, request: &ForceRelease) -> Result<Released, BackendError> {
-        let (token, kept) = (Some(request.token), kept_until(request.sent_at, request.keep_for));
-        let open = self.begin(Action::Revoke, &request.name, "", token);
-        let answer = self.admin()?.force_release(request).await;
-        released(open, &answer, kept, token);
-        answer
-    }
-
-    async fn raise_floor(&self, name: Option<&LeaseName>, token: Token) -> Result<(), BackendError> {
-        self.admin()?.raise_floor(name, token).await
-    }
-
-    async fn raise_epoch(&self) -> Result<u64, BackendError> {
-        self.admin()?.raise_epoch().await
-    }
-
-    async fn collect_garbage(&self) -> Result<u64, BackendError> {
-        self.admin()?.collect_garbage().await
-    }
-
-    async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
-        self.admin()?.forget_fenced(name, mark).await
-    }
-
-    async fn prepare(&self) -> Result<(), BackendError> {
-        self.admin()?.prepare().await
-    }
-
-    async fn probe(&self) -> Result<(), BackendError> {
-        self.admin()?.probe().await
-    }
-}
-
-#[async_trait]
-impl FencedStore for Recorded {
-    async fn advance(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        let open = self.begin(Action::Write, name, "", Some(token));
-        let answer = self.fenced()?.advance(name, token).await;
-        written(open, &answer);
-        answer
-    }
-
-    async fn put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-        token: Token,
-    ) -> Result<Fenced, BackendError> {
-        let open = self.begin(Action::Write, name, "", Some(token));
-        let answer = self.fenced()?.put(name, key, value, token).await;
-        written(open, &answer);
-        answer
-    }
-
-    async fn get(&self, name: &LeaseName, key: &str) -> Result<Option<FencedValue>, BackendError> {
-        self.fenced()?.get(name, key).await
-    }
-
-    async fn get_or_put(
-        &self,
-        name: &LeaseName,
-        key: &str,
-        value: &[u8],
-    ) -> Result<Option<FencedValue>, BackendError> {
-        let open = self.begin(Action::Write, name, "", None);
-        let answer = self.fenced()?.get_or_put(name, key, value).await;
-        match &answer {
-            // The store chose the token, in this call or before.
-            Ok(Some(found)) => open.end(Kind::Info, |end| end.token = Some(found.token.get())),
-            Ok(None) => open.fail(|_| {}),
-            Err(error) => failed(open, error),
-        }
-        answer
-    }
-
-    async fn list(&self, name: &LeaseName, prefix: &str) -> Result<Vec<String>, BackendError> {
-        self.fenced()?.list(name, prefix).await
-    }
-
-    async fn purge(&self, name: &LeaseName, token: Token) -> Result<Fenced, BackendError> {
-        let open = self.begin(Action::Write, name, "", Some(token));
-        let answer = self.fenced()?.purge(name, token).await;
-        written(open, &answer);
-        answer
     }
 }

@@ -4,51 +4,59 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
-use leasehold_core::backend::{Member, Restart};
-use leasehold_core::migrate::{Movable, NameStream};
-use leasehold_core::{
-    AcquireRequest, AuditLog, BackendError, Claim, Convert, Effect, ErrorKind, Examine, Facets, Fenced,
-    FencedStore, FencedValue, Finding, ForceRelease, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseName,
-    Observe, Page, Released, Thoroughness, Token, Verification, Watcher, async_trait,
-};
+use leasehold_core::migrate::NameStream;
+use leasehold_core::{Effect, Facets, Inspection, Watcher, async_trait};
 
 use super::FaultState;
-use crate::recorded::Recorded;
+use crate::interceptor::{Answer, Hook, Interceptor};
 
-/// A store whose facets count their calls.
+/// Counts the calls of facets, and refuses them on order.
 #[derive(Clone, Debug)]
 pub(super) struct Counted {
-    pub(super) store: Recorded,
     pub(super) shared: Arc<FaultState>,
 }
 
-impl Counted {
-    fn admit(&self) -> Result<(), BackendError> {
-        if !self.shared.control().refuses_facets {
-            return Ok(());
-        }
-        let message = "the connection was cut on purpose";
-        // why: the store has not seen the request.
-        Err(BackendError::new(
-            ErrorKind::Unavailable,
-            Effect::None,
-            self.store.profile().name,
-            "facet",
-            message,
-        ))
+#[async_trait]
+impl Hook for Counted {
+    fn facets(counted: &Interceptor<Self>) -> Facets<'_> {
+        let mut facets = counted.store.facets();
+        facets.admin = facets.admin.and(Some(counted));
+        facets.fenced = facets.fenced.and(Some(counted));
+        facets.examine = facets.examine.and(Some(counted));
+        facets.movable = facets.movable.and(Some(counted));
+        facets.member = facets.member.and(Some(counted));
+        facets.audit = facets.audit.and(Some(counted));
+        facets.observe = facets.observe.and(Some(counted));
+        facets.convert = facets.convert.and(Some(counted));
+        facets
     }
 
-    pub(super) fn facets(&self) -> Facets<'_> {
-        let mut facets = self.store.facets();
-        facets.admin = facets.admin.and(Some(self));
-        facets.fenced = facets.fenced.and(Some(self));
-        facets.examine = facets.examine.and(Some(self));
-        facets.movable = facets.movable.and(Some(self));
-        facets.member = facets.member.and(Some(self));
-        facets.audit = facets.audit.and(Some(self));
-        facets.observe = facets.observe.and(Some(self));
-        facets.convert = facets.convert.and(Some(self));
-        facets
+    async fn around<T: Send + 'static>(&self, call: impl Future<Output = T> + Send + 'static) -> T {
+        let _call = InFlight::begin(&self.shared);
+        call.await
+    }
+
+    async fn around_facet<T: Send + 'static>(
+        &self,
+        call: impl Future<Output = Answer<T>> + Send + 'static,
+    ) -> Answer<T> {
+        let _call = InFlight::begin(&self.shared);
+        if self.shared.control().refuses_facets {
+            return Err(self.shared.broken("facet", Effect::None));
+        }
+        call.await
+    }
+
+    fn wrap_watcher(&self, inner: Box<dyn Watcher>) -> Box<dyn Watcher> {
+        Box::new(CountedWatcher { inner, shared: Arc::clone(&self.shared) })
+    }
+
+    fn wrap_names<'a>(&'a self, names: NameStream<'a>) -> NameStream<'a> {
+        let names = stream::unfold(names, move |mut names| async move {
+            let _call = InFlight::begin(&self.shared);
+            Some((names.next().await?, names))
+        });
+        names.fuse().boxed()
     }
 }
 
@@ -74,124 +82,6 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// Implements a facet by counting and forwarding the listed methods. The items in braces are taken as they are.
-macro_rules! counted {
-    ($facet:ident: $trait:ident, $($method:ident($($arg:ident: $type:ty),*) -> $output:ty;)* { $($item:tt)* }) => {
-        #[async_trait]
-        impl $trait for Counted {
-            $(async fn $method(&self, $($arg: $type),*) -> Result<$output, BackendError> {
-                let _call = InFlight::begin(&self.shared);
-                self.admit()?;
-                self.store.facets().$facet.ok_or_else(|| self.store.missing())?.$method($($arg),*).await
-            })*
-
-            $($item)*
-        }
-    };
-}
-
-counted! {
-    admin: LeaseAdmin,
-    list(prefix: &str, page: &Page) -> Vec<Inspection>;
-    force_release(request: &ForceRelease) -> Released;
-    raise_floor(name: Option<&LeaseName>, token: Token) -> ();
-    raise_epoch() -> u64;
-    collect_garbage() -> u64;
-    count_names(enough: u64) -> Option<u64>;
-    forget_fenced(name: &LeaseName, mark: Token) -> bool;
-    prepare() -> ();
-    probe() -> ();
-    {
-        fn can_delete(&self) -> bool {
-            self.store.can_delete()
-        }
-    }
-}
-
-counted! {
-    fenced: FencedStore,
-    advance(name: &LeaseName, token: Token) -> Fenced;
-    put(name: &LeaseName, key: &str, value: &[u8], token: Token) -> Fenced;
-    get(name: &LeaseName, key: &str) -> Option<FencedValue>;
-    get_or_put(name: &LeaseName, key: &str, value: &[u8]) -> Option<FencedValue>;
-    list(name: &LeaseName, prefix: &str) -> Vec<String>;
-    purge(name: &LeaseName, token: Token) -> Fenced;
-    {}
-}
-
-counted! {
-    examine: Examine,
-    examine() -> Vec<Finding>;
-    verify_rules(thoroughness: Thoroughness) -> Verification;
-    {
-        fn found_at_connect(&self) -> &[Finding] {
-            self.store.facets().examine.map_or(&[], Examine::found_at_connect)
-        }
-    }
-}
-
-counted! {
-    movable: Movable,
-    epoch() -> u64;
-    has_granted() -> bool;
-    {
-        fn fenced_names(&self) -> NameStream<'_> {
-            let Some(movable) = self.store.facets().movable else {
-                return stream::iter([Err(self.store.missing())]).boxed();
-            };
-            let names = stream::unfold(movable.fenced_names(), move |mut names| async move {
-                let _call = InFlight::begin(&self.shared);
-                Some((names.next().await?, names))
-            });
-            names.fuse().boxed()
-        }
-
-        fn unguarded(&self) -> Option<Arc<dyn LeaseBackend>> {
-            self.store.facets().movable?.unguarded()
-        }
-    }
-}
-
-counted! {
-    member: Member,
-    highest_token() -> Option<Token>;
-    raise_floor_while(name: &LeaseName, token: Token, floor: Token) -> bool;
-    restart() -> Option<Restart>;
-    admit(restart: &Restart) -> ();
-    {
-        fn generation(&self) -> u64 {
-            self.store.facets().member.map_or(0, Member::generation)
-        }
-    }
-}
-
-counted! {
-    audit: AuditLog,
-    create() -> ();
-    append(name: &LeaseName, record: &str) -> ();
-    records(prefix: &str) -> Vec<String>;
-    {}
-}
-
-counted! {
-    convert: Convert,
-    convert(from: &Claim, to: &AcquireRequest) -> Option<Grant>;
-    {}
-}
-
-counted! {
-    observe: Observe,
-    inspect_many(names: &[LeaseName]) -> Vec<Inspection>;
-    are_taken(names: &[LeaseName]) -> Vec<bool>;
-    {
-        async fn watch(&self, names: &[LeaseName]) -> Result<Box<dyn Watcher>, BackendError> {
-            let _call = InFlight::begin(&self.shared);
-            let inner = self.store.facets().observe.ok_or_else(|| self.store.missing())?.watch(names).await?;
-            Ok(Box::new(CountedWatcher { inner, shared: Arc::clone(&self.shared) }))
-        }
-    }
-}
-
 #[derive(Debug)]
 struct CountedWatcher {
     inner: Box<dyn Watcher>,
@@ -200,7 +90,7 @@ struct CountedWatcher {
 
 #[async_trait]
 impl Watcher for CountedWatcher {
-    async fn inspect(&mut self) -> Result<Vec<Inspection>, BackendError> {
+    async fn inspect(&mut self) -> Answer<Vec<Inspection>> {
         let _call = InFlight::begin(&self.shared);
         self.inner.inspect().await
     }
