@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BackendContext, BackendError, BootTime, Contention, HolderInfo, Mode, QueueEntries,
-    QueueEntry, WaitQueue, Waiter, async_trait,
+    AcquireRequest, BackendContext, BackendError, BootTime, Contention, Mode, QueueEntries, QueueEntry,
+    WaitQueue, Waiter, async_trait,
 };
 
 use crate::listen::Subscription;
@@ -43,10 +43,7 @@ impl Reservation {
 
     /// Whether overlapping holders could refuse `request` for ever: it is a writer behind readers, or needs several permits.
     pub fn is_needed(seen: &Contention, request: &AcquireRequest) -> bool {
-        // Native readers also join an emulated group, and ignore its gate.
-        let has_readers = seen.holder.as_ref().is_some_and(|holder| {
-            holder.is_shared || holder.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY)
-        });
+        let has_readers = seen.holder.as_ref().is_some_and(|holder| holder.is_shared);
         (has_readers && request.mode == Mode::Exclusive) || request.mode.permits_needed() > 1
     }
 

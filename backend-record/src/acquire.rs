@@ -35,29 +35,26 @@ impl Call<'_> {
             let own = seen.live().filter(|record| record.owner == Some(owner)).map(|record| record.token);
             let token = seen.record.as_ref().map(|record| record.token);
             passed += u32::from(last_token.replace(token).is_some_and(|last| last < token));
-            if passed >= PASSED_MAX && own.is_none() && !was_written && !request.is_joint {
+            if passed >= PASSED_MAX && own.is_none() && !was_written {
                 return Ok(Attempt::Held(Contention::default()));
             }
             let cached = *client.meta.lock();
-            // Readers adopt a joint token before the last read, and a seal may have been lifted.
-            let needs_fresh = cached.is_sealed() || (request.is_joint && seen.slot.version.is_some());
+            // A seal may have been lifted.
             let meta = match &fresh {
                 Some(fresh) => *fresh,
-                None if own.is_some() || (needs_fresh && seen.live().is_none()) => self.read_meta().await?,
+                None if own.is_some() || (cached.is_sealed() && seen.live().is_none()) => {
+                    self.read_meta().await?
+                }
                 None => cached,
             };
             // An earlier attempt of this owner may have ended before its last read. Under a seal, even a confirmed grant is
             // refused: the write could arrive after the name was shown as free.
-            let is_confirmed = own.is_some_and(|token| {
-                (request.is_joint && !seen.slot.data.is_pending)
-                    || client.sightings.lock().is_confirmed(name, owner, token)
-            });
-            // A joint grant always replaces a record, so it has seen the name's last token.
-            let was_blind = !request.is_joint;
+            let is_confirmed =
+                own.is_some_and(|token| client.sightings.lock().is_confirmed(name, owner, token));
             // A token that was made from a cached floor may have missed any raise.
-            let is_below = was_blind && seen.slot.data.guessed_by == Some(client.id) && own <= meta.floor();
+            let is_below = seen.slot.data.guessed_by == Some(client.id) && own <= meta.floor();
             if (!is_confirmed || meta.is_sealed())
-                && own.is_some_and(|own| is_below || meta.may_have_missed(own, was_blind))
+                && own.is_some_and(|own| is_below || meta.may_have_missed(own, true))
             {
                 request.token_floor = request.token_floor.max(meta.floor());
             }
@@ -65,22 +62,17 @@ impl Call<'_> {
             let decided = seen.readers.acquire(found, &request, seen.now, clock_us, meta.floor());
             let (attempt, write) = decided.map_err(|error| self.no_token(error))?;
             let Attempt::Granted(mut grant) = attempt else { return self.refusal(attempt, was_written) };
-            // Readers adopt a joint token as soon as they see it, so it must never come from a delayed create.
-            if request.is_joint && seen.slot.version.is_none() {
-                self.vacate(&mut seen).await?;
-                continue;
-            }
             self.announce_epoch(grant.token, meta.epoch).await?;
             let is_repeated = own == Some(grant.token);
-            seen.slot.data.is_pending = request.is_joint && !(is_confirmed && is_repeated);
-            seen.slot.data.guessed_by = (was_blind && fresh.is_none() && own.is_none()).then_some(client.id);
+            seen.slot.data.is_pending = false;
+            seen.slot.data.guessed_by = (fresh.is_none() && own.is_none()).then_some(client.id);
             let Some((after, is_unrivalled)) = self.write_grant(&request, &mut seen, write).await? else {
                 continue;
             };
 
             was_written = true;
-            let is_overtaken = match is_repeated || request.is_joint {
-                true => after.floor != meta.floor && after.may_have_missed(grant.token, was_blind),
+            let is_overtaken = match is_repeated {
+                true => after.floor != meta.floor && after.may_have_missed(grant.token, true),
                 false => Some(grant.token) <= after.floor(),
             };
             if is_overtaken && after.is_sealed() {
@@ -91,8 +83,7 @@ impl Call<'_> {
                 return Err(self.no_token(TokenError::NativeExhausted));
             }
             if is_overtaken {
-                // A joint token changes only if no reader has joined, which the next round sees.
-                request.token_floor = request.token_floor.max(after.floor().filter(|_| was_blind));
+                request.token_floor = request.token_floor.max(after.floor());
                 self.note_conflict()?;
                 continue;
             }
@@ -184,7 +175,7 @@ impl Call<'_> {
     async fn read_for(&mut self, request: &AcquireRequest) -> Result<(State, Option<Meta>), BackendError> {
         let client = self.client;
         // Readers adopt a token before its last check, so its floor must be current.
-        let may_glance = self.is_first_try() && request.mode != Mode::Shared && !request.is_joint;
+        let may_glance = self.is_first_try() && request.mode != Mode::Shared;
         loop {
             // The floor comes last: it then covers every record that was deleted before the lease was read.
             let mut keys = client.state_keys(&request.name);
@@ -221,17 +212,15 @@ impl Call<'_> {
         let (client, owner, slot) = (self.client, request.owner, state.lease.slot);
         // The cached epoch is too high if the store has lost its data.
         self.announce_epoch(token, meta.epoch).await?;
-        let version = slot.version.filter(|_| is_sole && slot.data.revoked.is_none());
+        let version =
+            slot.version.filter(|_| is_sole && slot.data.revoked.is_none() && slot.data.mark.is_none());
         client.sightings.lock().confirm(&request.name, owner, token, version, client.context.now());
         if !request.is_joint {
             client.watch.hold(&slot.key, owner, request.store_ttl);
         }
-        // After a failure the waiter removes the entry when it is dropped.
-        if state.queue.is_some()
-            && self.leave(&request.claim(), state.queue).await.is_ok()
-            && client.entries.take(&owner)
-            && request.mode == Mode::Shared
-        {
+        // The grant has removed a mark. After a failure the waiter removes an entry when it is dropped.
+        let has_left = state.queue.is_none() || self.leave(&request.claim(), state.queue).await.is_ok();
+        if has_left && client.entries.take(&owner) && request.mode == Mode::Shared {
             client.watch.wake(&slot.key);
         }
         Ok(())

@@ -170,7 +170,7 @@ impl LeaseAdmin for Client {
     async fn forget_fenced(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
         let mut call = self.call("forget", Some(name));
         // These values list the readers of a lock. A delayed renewal would revive its group without them.
-        if let Some(lock) = RecordKind::lock_of(name, Removal::WithGroup)
+        if let Some(lock) = RecordKind::lock_of(name, Removal::WithReaders)
             && !call.bury(&lock).await?
         {
             return Ok(false);

@@ -166,7 +166,6 @@ impl LeaseBackend for RecordBackend {
         facets.examine = Some(client);
         facets.observe = Some(self);
         facets.convert = Some(self);
-        facets.pause = Some(client);
         facets.forgetful = client.pool.server.get().is_some().then_some(self);
         facets.checks_rivals = true;
         facets.waiters = client.options.has_queue.then_some(client);

@@ -98,7 +98,7 @@ pub(crate) struct Lease {
     pub(crate) info: String,
     /// The last forced release, for its holder's next renewal.
     pub(crate) revoked: Option<Revoked>,
-    /// A joint grant or a first reader that may have got past a seal. The first to join it checks that.
+    /// A first reader that may have got past a seal. The first to join it checks that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_pending: bool,
     /// The client that made the token from its cached floor. Only it knows whether it has checked the token since.
@@ -109,6 +109,9 @@ pub(crate) struct Lease {
     /// Those who hold this grant together. Its stamp and TTL cover all of theirs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) readers: Vec<Reader>,
+    /// The [mark](crate::mark) of a writer that waits for readers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) mark: Option<Entry>,
 }
 
 /// Only the reader's own acquires and renewals change this, though another client may [write them](crate::mailbox).

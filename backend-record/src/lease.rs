@@ -81,6 +81,7 @@ impl Seen {
             guessed_by: old.guessed_by.filter(|_| owner.is_some()),
             acquired_unix_ms: record.acquired_unix_ms,
             info: record.info.to_json(),
+            mark: old.mark.clone().filter(|_| owner.is_none() || !readers.is_empty()),
             is_created: old.is_created && old.is_pending && !readers.is_empty(),
             revoked: self
                 .slot
@@ -134,6 +135,7 @@ impl Call<'_> {
         let foreign = raw.as_ref().and_then(|raw| raw.foreign.clone());
         let mut slot: Slot<Lease> = self.decode(raw)?;
         let read = slot.timing;
+        slot.data.mark.take_if(|mark| !self.client.is_live(mark, read.store_us));
         let mut countdowns = vec![slot.data.countdown()];
         let write_id = slot.write_id.clone();
         if let Some(foreign) = &foreign {
@@ -252,8 +254,8 @@ impl Call<'_> {
 
     /// Writes the record of a free name, with its last token, if the record is unchanged.
     pub(crate) async fn vacate(&mut self, seen: &mut Seen) -> Result<bool, BackendError> {
-        let Lease { token, revoked, .. } = std::mem::take(&mut seen.slot.data);
-        seen.slot.data = Lease { token, revoked, ..Lease::default() };
+        let Lease { token, revoked, mark, .. } = std::mem::take(&mut seen.slot.data);
+        seen.slot.data = Lease { token, revoked, mark, ..Lease::default() };
         let is_written = self.swap(&mut seen.slot).await?;
         if is_written {
             self.client.sightings.lock().forget(&seen.name);

@@ -28,6 +28,7 @@ mod last_grants;
 mod lease;
 mod line;
 mod mailbox;
+mod mark;
 pub mod note;
 mod observe;
 mod options;

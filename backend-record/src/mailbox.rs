@@ -1,11 +1,11 @@
 //! A record takes one write per round trip, which is too few for many distant readers. So a reader whose renewal has lost its
-//! write posts it in a mailbox, and the next reader to win carries it into the record. `DESIGN.md` has the argument.
+//! write posts it in a mailbox, and the next reader to renew or to join carries it into the record. `DESIGN.md` has the argument.
 
 use std::collections::HashMap;
 
-use leasehold_core::{BackendError, BootTime, LeaseName, OwnerId, QueueEntry, RecordKind, Renewal};
+use leasehold_core::{BackendError, BootTime, LeaseName, OwnerId, QueueEntry, Record, RecordKind, Renewal};
 
-use crate::call::{Call, Slot};
+use crate::call::{Call, Raw, Slot};
 use crate::format::{Data, Entry, Lease, Queue, Reader};
 use crate::lease::Seen;
 
@@ -20,7 +20,7 @@ const TRIPS_PER_POST: u32 = 4;
 /// After so many conflicts at mailboxes, the lease record gets a try.
 const MISSES_MAX: u32 = 4;
 
-/// The mailboxes of one name, during one call that renews readers.
+/// The mailboxes of one name, during one call that renews or admits readers.
 pub(crate) struct Mailboxes {
     /// Empty if they cannot be used.
     keys: Vec<String>,
@@ -95,8 +95,7 @@ impl Mailboxes {
             }
         };
         let seen = call.judge(name, raw.next())?;
-        self.slots.extend(raw.filter_map(|raw| call.decode(Some(raw)).ok()));
-        self.slots.iter_mut().for_each(|slot| call.client.prune(slot));
+        self.keep(call, raw);
         let before =
             std::mem::replace(&mut self.listed, seen.slot.data.readers.iter().map(Reader::id).collect());
         // While renewals win, one will carry this call's. A pause stops only acquires, and asking for it takes several round trips.
@@ -104,6 +103,26 @@ impl Mailboxes {
             call.forget_conflicts();
         }
         Ok(seen)
+    }
+
+    /// Whether a renewal may be posted: among many readers, one is due.
+    pub(crate) fn may_have_posts(seen: &Seen) -> bool {
+        let is_due = |live: &Record| {
+            let listed = live.owner.and_then(|owner| seen.listed(owner));
+            listed.is_some_and(|listed| live.expires < seen.now + listed.countdown().1 / 3 * 2)
+        };
+        seen.readers.readers.len() > FEW_RIVALS + 1 && seen.readers.readers.iter().any(is_due)
+    }
+
+    /// Reads them by themselves. After a failure they count as empty.
+    pub(crate) async fn read(&mut self, mut call: Call<'_>) {
+        let raw = call.glance_many(self.keys.clone()).await.unwrap_or_default();
+        self.keep(&call, raw.into_iter());
+    }
+
+    fn keep(&mut self, call: &Call<'_>, raw: impl Iterator<Item = Raw>) {
+        self.slots = raw.filter_map(|raw| call.decode(Some(raw)).ok()).collect();
+        self.slots.iter_mut().for_each(|slot| call.client.prune(slot));
     }
 
     /// What `reader` would become by each renewal that is posted for its present countdown.

@@ -38,8 +38,8 @@ pub struct Options {
     /// Whether [`RecordStore::prepare`](crate::RecordStore::prepare) is called if the first read fails as `ConfigInvalid`.
     /// Default: no.
     pub prepares_on_connect: bool,
-    /// Whether waiters are served in order. Each one then writes every two seconds or so. Without a queue, readers form groups,
-    /// which takes more requests. Default: yes.
+    /// Whether waiters are served in order. Each one then writes every two seconds or so. Without a queue, only a writer that
+    /// waits for readers does. Default: yes.
     pub has_queue: bool,
     /// The most waiters in the queue of a name. Further ones poll until there is room. Default: 64.
     pub queue_max: usize,
@@ -136,12 +136,12 @@ impl Options {
             .with_batch_max(self.keys_per_write)
             .with_attempts_max(1)
             .with_joint_renewal(Declared::Yes)
+            .with_shared(Declared::Yes)
             .with_reader_keep_for(Declared::Yes)
             .with_wait(if is_notified { WaitMode::Notify } else { WaitMode::Poll });
         profile.ttl_min = self.ttl_min;
         profile.fenced_bytes_max = Some(self.record_bytes_max.saturating_sub(ENVELOPE_BYTES));
         profile.expiry_lag = self.tolerance().saturating_mul(2);
-        // Without a queue, a waiting writer of release 0.1.3 shows itself only to a group, so other readers could starve it.
-        if self.has_queue { profile.with_strict_queue().with_shared(Declared::Yes) } else { profile }
+        if self.has_queue { profile.with_strict_queue() } else { profile }
     }
 }

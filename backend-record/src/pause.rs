@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use leasehold_core::backend::PauseRivals;
-use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind};
 
-use crate::call::{Call, Client, Slot};
+use crate::call::{Call, Slot};
 use crate::format::{META, MetaAndPauses, Pause};
 use crate::known_pauses::{Known, LENGTH_MAX, STORED_MAX};
 
@@ -27,19 +26,11 @@ fn lock_of(name: &LeaseName) -> u32 {
     given.bytes().fold(0x811c_9dc5, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-#[async_trait]
-impl PauseRivals for Client {
-    async fn pause_rivals(&self, name: &LeaseName, takes: Duration) {
-        self.call("acquire", Some(name)).continuing().request_pause(name, takes).await;
-    }
-}
-
 impl Call<'_> {
     /// Waits out a pause of the request's lock, and returns whether there was one.
     pub(crate) async fn observe_pause(&mut self, request: &AcquireRequest) -> bool {
         let (context, now) = (&self.client.context, self.client.context.now());
-        // The lease that closes a group is part of a release.
-        if self.is_starved() || RecordKind::of(&request.name) == Some(RecordKind::Closing) {
+        if self.is_starved() {
             return false;
         }
         let until = match self.client.pauses.lock().beyond(lock_of(&request.name), now) {

@@ -20,13 +20,14 @@ pub(crate) struct State {
 }
 
 impl State {
-    /// The entries that precede the claim's own and conflict with it. All entries precede a claim that has none.
+    /// The entries that precede the claim's own and conflict with it. All entries precede a claim that has none, and a writer's
+    /// [mark](crate::mark) precedes every reader.
     pub(crate) fn ahead_of(&self, claim: &Claim) -> impl Iterator<Item = &Entry> {
         let entries = self.queue.as_ref().map_or(&[][..], |queue| &queue.data.entries);
-        let passes = leasehold_core::mutant!(RecordLayerReaderPassesWriter) && claim.mode == Mode::Shared;
-        let entries = if passes { &[] } else { entries };
         let (ticket, mode) = (queue_ticket(&claim.owner), claim.mode);
-        let earlier = entries.iter().take_while(move |entry| entry.ticket() != ticket);
+        let passes = leasehold_core::mutant!(RecordLayerReaderPassesWriter) && mode == Mode::Shared;
+        let mark = self.lease.slot.data.mark.iter().filter(move |_| mode == Mode::Shared);
+        let earlier = mark.chain(entries).take_while(move |entry| !passes && entry.ticket() != ticket);
         earlier.filter(move |entry| entry.is_waiter() && conflicts(mode, entry.mode()))
     }
 
@@ -47,8 +48,9 @@ impl State {
         }
         let mut held =
             lease.live().map(|record| lease.readers.contention(record, lease.now)).unwrap_or_default();
-        if let (false, Some(waiter), Some(queue)) = (is_taken, waiter, &self.queue) {
-            held.remaining = Some(time_left(waiter, queue.timing.store_us));
+        if let (false, Some(waiter)) = (is_taken, waiter) {
+            let read = self.queue.as_ref().map_or(lease.slot.timing, |queue| queue.timing);
+            held.remaining = Some(time_left(waiter, read.store_us));
         }
         held.is_reserved_for_waiter = !is_taken;
         held.is_behind_writer = waiter.is_some() && claim.mode == Mode::Shared;
@@ -60,7 +62,7 @@ fn conflicts(mode: Mode, other: Mode) -> bool {
     mode.admit([other], &[]).is_none()
 }
 
-fn time_left(entry: &Entry, store_us: u64) -> Duration {
+pub(crate) fn time_left(entry: &Entry, store_us: u64) -> Duration {
     Duration::from_micros(entry.expires_us.saturating_sub(store_us))
 }
 
@@ -70,11 +72,14 @@ impl Client {
         [Lease::key(name)].into_iter().chain(self.options.has_queue.then(|| Queue::key(name))).collect()
     }
 
-    /// Drops expired entries, and those that a step back of the store's clock would keep for too long.
+    /// False for an expired entry, and for one that a step back of the store's clock would keep for too long.
+    pub(crate) fn is_live(&self, entry: &Entry, store_us: u64) -> bool {
+        let left = time_left(entry, store_us);
+        !left.is_zero() && left <= (QueueEntry::TTL_MAX + self.profile.expiry_lag) * 2
+    }
+
     pub(crate) fn prune(&self, queue: &mut Slot<Queue>) {
-        let (store_us, longest) = (queue.timing.store_us, QueueEntry::TTL_MAX + self.profile.expiry_lag);
-        let is_live = |left: Duration| !left.is_zero() && left <= longest * 2;
-        queue.data.entries.retain(|entry| is_live(time_left(entry, store_us)));
+        queue.data.entries.retain(|entry| self.is_live(entry, queue.timing.store_us));
     }
 }
 
@@ -103,6 +108,9 @@ impl Call<'_> {
         claim: &Claim,
         mut known: Option<Slot<Queue>>,
     ) -> Result<(), BackendError> {
+        if !self.client.options.has_queue {
+            return self.unmark(claim).await;
+        }
         let ticket = queue_ticket(&claim.owner);
         loop {
             let is_known = known.is_some();
@@ -145,6 +153,9 @@ impl Client {
         note: Option<&str>,
     ) -> Result<Duration, BackendError> {
         let mut call = self.call("waiter", Some(&claim.name));
+        if !self.options.has_queue {
+            return call.mark(claim, ttl).await;
+        }
         let _turn = call.turn_at::<Queue>(claim).await?;
         let (ticket, lasts) = (queue_ticket(&claim.owner), ttl.saturating_add(self.options.tolerance()));
         loop {

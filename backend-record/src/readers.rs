@@ -4,6 +4,7 @@
 //! record is pending until another write vouches for the token. That token follows from an existing record and a fresh floor, so
 //! that a `gc` of other names casts no doubt on it.
 
+use futures_util::future::{OptionFuture, join};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, ErrorKind, ReaderList, ReleaseRequest, TokenError,
 };
@@ -11,6 +12,7 @@ use leasehold_core::{
 use crate::call::Call;
 use crate::format::{Lease, Meta};
 use crate::lease::Seen;
+use crate::mailbox::Mailboxes;
 use crate::queue::State;
 
 /// More than a reader takes in the record, besides its holder information.
@@ -30,11 +32,19 @@ impl Call<'_> {
     pub(crate) async fn share(&mut self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
         let (client, name, owner) = (self.client, &request.name, request.owner);
         let (mut was_written, mut has_created) = (false, false);
+        // A burst of new readers takes nearly every write of the record, so each carries the renewals that others have posted.
+        let mut mailboxes: Option<Mailboxes> = None;
         loop {
-            let (State { lease: mut seen, queue }, fresh) = match self.arrive(request).await? {
-                Ok(found) => found,
-                Err(held) => return self.refusal(Attempt::Held(held), was_written),
-            };
+            let reading = OptionFuture::from(mailboxes.as_mut().map(|it| Box::pin(it.read(self.clone()))));
+            let (State { lease: mut seen, queue }, fresh) =
+                match join(self.arrive(request), reading).await.0? {
+                    Ok(found) => found,
+                    Err(held) => return self.refusal(Attempt::Held(held), was_written),
+                };
+            if mailboxes.is_none() && Mailboxes::may_have_posts(&seen) {
+                Box::pin(mailboxes.insert(Mailboxes::of(self, name, 0)).read(self.clone())).await;
+            }
+            mailboxes.iter().for_each(|mailboxes| mailboxes.carry(&mut seen, &[]));
             let cached = *client.meta.lock();
             let (exists, may_be_first) =
                 (seen.slot.version.is_some(), seen.readers.group.is_none() || seen.slot.data.is_pending);

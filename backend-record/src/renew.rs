@@ -11,7 +11,7 @@ use futures_util::future::{Either, join_all, select};
 use futures_util::{StreamExt, stream};
 use leasehold_backend_common::turns::Priority;
 use leasehold_core::{
-    BackendError, BootTime, Claim, ErrorKind, LeaseName, LostCause, Mode, Record, RenewAnswer, Renewal, Write,
+    BackendError, BootTime, ErrorKind, LeaseName, LostCause, Mode, Record, RenewAnswer, Renewal, Write,
 };
 use tokio::sync::oneshot;
 
@@ -252,9 +252,9 @@ impl Call<'_> {
         let countdown = seen.listed(owner).map_or(seen.slot.data.countdown(), Reader::countdown);
         let has_ended = |record: &Record| {
             let (sightings, read) = (self.client.sightings.lock(), seen.slot.timing);
-            // After `gc`, the delayed write of an earlier attempt can create the record again. A joint grant creates none.
+            // After `gc`, the delayed write of an earlier attempt can create the record again.
             sightings.is_over(countdown, read)
-                || (!renewal.is_joint && sightings.is_outdated(&renewal.claim.name, record.token, read))
+                || sightings.is_outdated(&renewal.claim.name, record.token, read)
         };
         if seen.is_held_by(owner) && seen.record.as_ref().is_some_and(has_ended) {
             return Ok((RenewAnswer::Lost(LostCause::ExpiredInStore), Write::Nothing));
@@ -353,12 +353,11 @@ impl Call<'_> {
 
     /// `raw` is the record, if the batch has read it.
     async fn renew(&mut self, renewal: &Renewal, raw: Option<Raw>) -> Answer {
-        let Claim { name, owner, .. } = &renewal.claim;
+        let name = &renewal.claim.name;
         let mut seen = if raw.is_some() { self.judge(name, raw)? } else { self.glance_at(name).await? };
-        let (first_read_us, mut changes) = (seen.slot.timing.store_us, 0);
         loop {
             let (answer, write) = self.decide(&mut seen, renewal)?;
-            let is_ordinary = matches!(write, Write::Put(_)) && !seen.slot.data.is_pending;
+            let is_ordinary = matches!(write, Write::Put(_));
             if !is_ordinary && !self.may_rely_on(seen.slot.timing) {
                 seen = self.look(name).await?;
                 continue;
@@ -366,34 +365,13 @@ impl Call<'_> {
             let (Write::Put(new), Some(old)) = (&write, &seen.record) else {
                 return Ok(self.lost(&seen, renewal, answer));
             };
-            // Another reader's renewal serves this one too if it lasts as long as this one would. After two writes, its
-            // writer has read a version that is younger than this call, so the writer's own countdown also does.
-            let (stamp_us, ttl) = seen.slot.data.countdown();
-            let is_as_good = changes >= 2 && stamp_us >= first_read_us && ttl >= renewal.store_ttl;
-            let is_joint = renewal.is_joint && seen.readers.group.is_none();
-            if is_joint && is_as_good && new.token == old.token && !seen.slot.data.is_pending {
-                if self.vouch_for_read() {
-                    return Ok(answer);
-                }
-                seen = self.look(name).await?;
-                continue;
-            }
-            // A reader must not join a grant that its founder has yet to check, and would withdraw.
-            let is_unchecked = std::mem::take(&mut seen.slot.data.is_pending)
-                && !self.client.sightings.lock().is_confirmed(name, *owner, old.token);
-            if is_unchecked && self.read_meta().await?.may_have_missed(old.token, false) {
-                return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
-            }
             seen.slot.data.guessed_by = None;
             self.announce_epoch(new.token, old.token.epoch()).await?;
             if self.apply(&mut seen, write).await? {
                 self.client.note_renewed(&seen.slot.key, renewal);
                 return Ok(answer);
             }
-            // The successor of an outdated version may be older than this call.
-            let (write_id, was_current) = (seen.slot.write_id, !seen.slot.timing.is_unproven);
             seen = self.look(name).await?;
-            changes += u32::from(was_current && seen.slot.write_id != write_id);
         }
     }
 }

@@ -125,7 +125,12 @@ struct Turn {
 }
 
 impl Turn {
-    /// Completes when this waiter is first and the name is free or has a new holder, which a reader may be able to join.
+    /// Whether it is a writer on a store without a queue, and so has to [mark](crate::mark) a name that readers hold.
+    fn marks(&self) -> bool {
+        !self.poller.client.options.has_queue && self.claim.mode == Mode::Exclusive
+    }
+
+    /// Completes when this waiter is first and the name is free or has a new holder, or when it has to mark the name.
     async fn come(&mut self, seen: &Contention) {
         let refused_by = seen.holder.as_ref().map(|holder| &holder.fingerprint);
         loop {
@@ -151,7 +156,7 @@ impl Turn {
             let holder = live.filter(|_| state.lease.readers.group.is_none()).and_then(|record| record.owner);
             let holder = holder.map(|owner| owner.fingerprint());
             let is_new = holder.is_some() && holder.as_ref() != refused_by && holder != self.reported;
-            if ahead == 0 && (self.is_free || is_new) {
+            if ahead == 0 && (self.is_free || is_new || (self.marks() && state.lease.is_open_to_readers())) {
                 self.reported = holder;
                 return;
             }
@@ -162,6 +167,8 @@ impl Turn {
 #[derive(Debug)]
 pub(crate) struct RecordWaiter {
     turn: Turn,
+    request: AcquireRequest,
+    /// In the queue, or the writer's mark.
     entry: Option<QueueEntry>,
 }
 
@@ -169,12 +176,21 @@ impl RecordWaiter {
     pub(crate) async fn new(client: &Arc<Client>, request: &AcquireRequest) -> Self {
         let poller = Poller::new(client, std::slice::from_ref(&request.name));
         let turn = Turn { poller, claim: request.claim(), ahead: 0, is_free: false, reported: None };
-        let mut entry = None;
+        let mut waiter = RecordWaiter { turn, request: request.clone(), entry: None };
         if client.options.has_queue {
-            let queue: Arc<dyn WaitQueue> = Arc::<Client>::clone(client);
-            entry = Some(client.entries.join(queue, request, &client.context).await);
+            waiter.join().await;
         }
-        RecordWaiter { turn, entry }
+        waiter
+    }
+
+    async fn join(&mut self) {
+        let client = &self.turn.poller.client;
+        let queue: Arc<dyn WaitQueue> = Arc::<Client>::clone(client);
+        self.entry = Some(client.entries.join(queue, &self.request, &client.context).await);
+    }
+
+    fn queued(&self) -> Option<&QueueEntry> {
+        self.entry.as_ref().filter(|_| !self.turn.marks())
     }
 }
 
@@ -182,6 +198,9 @@ impl RecordWaiter {
 impl Waiter for RecordWaiter {
     async fn wait(&mut self, seen: &Contention) {
         let context = self.turn.poller.client.context.clone();
+        if self.entry.is_none() && self.turn.marks() && seen.holder.as_ref().is_some_and(|it| it.is_shared) {
+            self.join().await;
+        }
         let turn = self.turn.come(seen);
         if let Some(entry) = &mut self.entry {
             entry.wait(seen, turn).await;
@@ -191,11 +210,11 @@ impl Waiter for RecordWaiter {
     }
 
     fn is_blocked(&self) -> bool {
-        self.entry.as_ref().is_some_and(QueueEntry::is_blocked)
+        self.queued().is_some_and(QueueEntry::is_blocked)
     }
 
     fn is_first(&self) -> bool {
-        self.entry.as_ref().is_some_and(QueueEntry::is_first)
+        self.queued().is_some_and(QueueEntry::is_first)
     }
 
     async fn leave(&mut self) {

@@ -170,6 +170,7 @@ impl Need {
                 declared(backend.facets().waiters.is_some(), "the store does not list its waiters")
             }
             Need::CONVERT => {
+                Need::NATIVE_READERS.met(harness, backend)?;
                 declared(backend.facets().convert.is_some(), "the store offers no convert facet")
             }
             Need::FIFO => declared(profile.order == Order::Fifo, "the store has no queue of waiters"),
@@ -231,11 +232,9 @@ impl Need {
     }
 }
 
-/// Whether the store supports shared locks, natively or by joint renewal.
+/// Whether the store supports shared locks.
 pub(crate) fn has_readers(backend: &dyn LeaseBackend) -> bool {
-    let profile = backend.profile();
-    profile.shared == Declared::Yes
-        || (backend.facets().fenced.is_some() && profile.joint_renewal == Declared::Yes)
+    backend.profile().shared == Declared::Yes
 }
 
 /// Fails the case unless the condition holds: a safety failure.

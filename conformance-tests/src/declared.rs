@@ -81,7 +81,7 @@ fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
         let cases = &["wait/waiters_are_served_past_a_cancelled_one", "wait/a_try_does_not_pass_a_waiter"];
         all.push(Property { text: "order: first come, first served".to_owned(), cases });
     }
-    let is_shared = profile.shared == Declared::Yes || (fenced && profile.joint_renewal == Declared::Yes);
+    let is_shared = profile.shared == Declared::Yes;
     all.extend([
         Property {
             text: format!("batches of at most {} renewals", profile.batch_max),
@@ -198,8 +198,8 @@ mod tests {
             properties(profile, true, fenced).into_iter().map(|property| property.text).collect()
         };
         let mut profile = Profile::new("test");
-        profile.joint_renewal = Declared::Yes;
         for (fenced, answer) in [(true, "yes"), (false, "not supported")] {
+            profile.shared = if fenced { Declared::Yes } else { Declared::No };
             let texts = texts(&profile, fenced);
             assert!(texts.contains(&format!("shared locks: {answer}")), "{texts:?}");
             assert!(texts.contains(&format!("semaphores: {answer}")), "{texts:?}");

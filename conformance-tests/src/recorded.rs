@@ -269,6 +269,10 @@ impl Waiter for Waiting {
         self.inner.wait(seen).await;
     }
 
+    fn is_first(&self) -> bool {
+        self.inner.is_first()
+    }
+
     fn is_blocked(&self) -> bool {
         self.inner.is_blocked()
     }

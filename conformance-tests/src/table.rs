@@ -405,7 +405,7 @@ pub const CASES: &[Case] = cases! {
         => revoke::misjudged_holder_harms_nothing;
     "admin/name_resolves_to_each_holder" needs [Admin, Fenced] proven_by [ReadersShownAsOne]
         => revoke::name_resolves_to_each_holder;
-    "admin/revoking_a_reader_spares_the_others" needs [Admin, Fenced, OwnStore, Need::READERS] proven_by [RevokeReachesEveryReader, ForcedReaderEndsGroup]
+    "admin/revoking_a_reader_spares_the_others" needs [Admin, Fenced, OwnStore, Need::READERS] proven_by [RevokeReachesEveryReader, ForceIgnoresFingerprint]
         => revoke::revoking_a_reader_spares_the_others;
     "admin/forcing_a_dead_reader_admits_a_writer" needs [Admin, Fenced, OwnStore, Need::READERS] proven_by [WriterIgnoresReaders]
         => revoke::forcing_a_dead_reader_admits_a_writer;
@@ -518,20 +518,18 @@ pub const CASES: &[Case] = cases! {
         => rivals::lock_and_permits_take_turns;
     "semaphore/lock_and_permits_contend" needs [Fenced] proven_by [RivalIsNeverSeen]
         => rivals::lock_and_permits_contend;
-    "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [ReaderIgnoresOtherReaders, ReaderRenewsOnlyItsSlot, ReaderKeepsItsLongerTtl]
+    "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [WriterIgnoresReaders]
         => shared::readers_and_writers_exclude_each_other;
-    "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [ReaderJoinsClosedGroup]
+    "shared/delayed_release_ends_no_new_reader" needs [Fenced] proven_by [WriterIgnoresReaders]
         => shared::delayed_release_ends_no_new_reader;
-    "shared/waiting_writer_stops_new_readers" needs [Fenced] proven_by [WriterStarves]
+    "shared/waiting_writer_stops_new_readers" needs [Fenced] proven_by [ReaderPassesQueuedWriter]
         => shared::waiting_writer_stops_new_readers;
-    "shared/reader_that_joins_during_a_leave_admits_others" needs [Fenced] proven_by [GroupClosesWithoutRecheck]
-        => shared::reader_that_joins_during_a_leave_admits_others;
-    "shared/queued_writer_is_not_overtaken" needs [Fenced, Need::FIFO] proven_by [ReaderIgnoresTheQueue]
+    "shared/queued_writer_is_not_overtaken" needs [Fenced, Need::FIFO] proven_by [ReaderPassesQueuedWriter]
         => shared::queued_writer_is_not_overtaken;
     "shared/downgrade_admits_readers_and_no_writer" needs [Fenced, Need::CONVERT] proven_by [ConversionKeepsTheOwner]
         => shared::downgrade_admits_readers_and_no_writer;
-    "shared/collection_removes_only_ended_groups" needs [Fenced, Admin, Need::MOVABLE, Need::ISOLATED] proven_by [LiveGroupIsForgotten]
-        => shared::collection_removes_only_ended_groups;
+    "shared/collection_keeps_the_notes_of_readers" needs [Fenced, Admin, Need::MOVABLE, Need::ISOLATED] proven_by [LiveReadersAreForgotten]
+        => shared::collection_keeps_the_notes_of_readers;
     "shared/no_writer_runs_beside_a_forced_reader" needs [Fenced, Admin, KeepFor] proven_by [ForcedReaderKeepsNothing]
         => shared::no_writer_runs_beside_a_forced_reader;
     "shared/waiters_are_served_in_arrival_order" needs [Need::NATIVE_READERS, Need::FIFO] proven_by [ReaderPassesQueuedWriter, QueueForgetsModes]
@@ -542,7 +540,7 @@ pub const CASES: &[Case] = cases! {
         => readers::reader_keeps_its_ttl;
     "shared/dead_reader_blocks_for_its_own_ttl" needs [Need::NATIVE_READERS] proven_by [LeavingReaderLeavesItsExpiry]
         => readers::dead_reader_blocks_for_its_own_ttl;
-    "shared/lone_reader_costs_two_calls" needs [Need::READER_LIST] proven_by [ModesAreEmulated]
+    "shared/lone_reader_costs_two_calls" needs [Need::READER_LIST] proven_by [ReaderLooksFirst]
         => readers::lone_reader_costs_two_calls;
     "shared/retried_reader_is_one_reader" needs [Need::READER_LIST] proven_by [RetryIsAnotherHolder]
         => reader_list::retried_reader_is_one_reader;

@@ -63,25 +63,8 @@ mod prove {
     /// Defects in what a store refuses: found on one that declares as little as it may.
     const PLAIN: &[Mutant] = &[Mutant::KeepForNotRefused];
 
-    /// Defects in the emulation of readers and permits: found on a store with only exclusive leases.
-    const EMULATED: &[Mutant] = &[
-        Mutant::BundleIsPartial,
-        Mutant::ConversionKeepsTheOwner,
-        Mutant::ForcedReaderEndsGroup,
-        Mutant::GroupClosesWithoutRecheck,
-        Mutant::LimitNotConfirmed,
-        Mutant::LiveGroupIsForgotten,
-        Mutant::ReaderCarriedAsWriter,
-        Mutant::ReaderIgnoresOtherReaders,
-        Mutant::ReaderIgnoresTheQueue,
-        Mutant::ReaderJoinsClosedGroup,
-        Mutant::ReaderKeepsItsLongerTtl,
-        Mutant::ReaderRenewsOnlyItsSlot,
-        Mutant::ReadersShownAsOne,
-        Mutant::RevokeReachesEveryReader,
-        Mutant::WatchOnlyPolls,
-        Mutant::WriterStarves,
-    ];
+    /// Defects in the emulation of permits: found on a store that grants none.
+    const EMULATED: &[Mutant] = &[Mutant::BundleIsPartial, Mutant::LimitNotConfirmed, Mutant::WatchOnlyPolls];
 
     pub(super) fn main() -> ExitCode {
         // A planted defect may well panic somewhere: the failure that it causes is what counts.

@@ -28,8 +28,6 @@ pub use crate::contract::last_grants::{LastGrant, LastGrants};
 pub use crate::contract::member::{Member, Restart};
 pub use crate::contract::movable::{Movable, NameStream};
 pub use crate::contract::observe::{Observe, Watcher};
-#[doc(hidden)]
-pub use crate::contract::pause::PauseRivals;
 pub use crate::contract::profile::{
     Declared, Durability, Expiry, Order, Profile, TokenSource, TtlChange, WaitMode,
 };

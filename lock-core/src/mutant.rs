@@ -67,20 +67,10 @@ mutants! {
     LimitChangesWhileInUse,
     /// A client does not read the limit again after it has taken a permit.
     LimitNotConfirmed,
-    /// A leaving reader releases the name although other readers remain.
-    ReaderIgnoresOtherReaders,
-    /// A reader renews its slot, but not the name.
-    ReaderRenewsOnlyItsSlot,
-    /// A reader joins a group whose release is under way.
-    ReaderJoinsClosedGroup,
-    /// A reader that has joined a group with a shorter TTL renews too rarely for it.
-    ReaderKeepsItsLongerTtl,
-    /// The last reader closes its group although another one has joined since its first check.
-    GroupClosesWithoutRecheck,
-    /// A reader joins a group although a writer is in the name's queue.
-    ReaderIgnoresTheQueue,
-    /// Garbage collection removes the records of a group that still has readers.
-    LiveGroupIsForgotten,
+    /// Garbage collection removes the notes of readers that still hold their name.
+    LiveReadersAreForgotten,
+    /// A reader inspects the name before its attempt.
+    ReaderLooksFirst,
     /// A new caller takes a free permit although others wait.
     PermitPassesWaiters,
     /// A caller keeps some of the permits that it asked for when another is refused.
@@ -99,8 +89,6 @@ mutants! {
     HoldStartsAtFirstName,
     /// A migration carries a read lock into the target as an exclusive one.
     ReaderCarriedAsWriter,
-    /// A waiting writer does not stop new readers.
-    WriterStarves,
     /// Several names are acquired in the caller's order.
     NamesUnsorted,
     /// A failed acquisition of several names keeps those that it got.
@@ -285,7 +273,7 @@ mutants! {
     LimitIsNotCompared,
     /// A waiter whose entry has expired in a pause sleeps for ever.
     PausedWaiterNeverRejoins,
-    /// A client emulates the modes that its store has.
+    /// A client emulates the permits that its store could grant.
     ModesAreEmulated,
     /// A client takes every grant for one without a holder of the other kind.
     RivalIsNeverSeen,
@@ -395,12 +383,10 @@ mutants! {
     StepForgotten,
     /// A holder does not hear that its lease is asked back.
     RevokeUnheard,
-    /// The grant that readers share is shown as a holder.
+    /// Only the first of several readers is shown.
     ReadersShownAsOne,
     /// A reader obeys a revocation that is addressed to other readers.
     RevokeReachesEveryReader,
-    /// Forcing one reader out ends its whole group.
-    ForcedReaderEndsGroup,
     /// A shutdown does not wait for clean-ups.
     ShutdownDoesNotWait,
     /// A client that was shut down acquires.

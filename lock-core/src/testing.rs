@@ -115,7 +115,8 @@ impl TestStore {
     pub fn new() -> Result<Self, WatchdogError> {
         let clock = ManualClock::new();
         let watchdog = Watchdog::with_clock(Arc::new(clock.clone()))?;
-        Ok(Self::with(clock, None, watchdog, MemoryBackend::PROFILE))
+        let memory = MemoryBackend::new(watchdog.context());
+        Ok(Self::with(clock, None, watchdog, memory))
     }
 
     /// An empty store that follows the clock of the current tokio runtime. In a test with `start_paused = true`, leases
@@ -127,19 +128,23 @@ impl TestStore {
         let clock = ManualClock::new();
         let tokio = TokioClock::new(clock.clone());
         let watchdog = tokio.watchdog();
-        Self::with(clock, Some(tokio), watchdog, MemoryBackend::PROFILE)
+        let memory = MemoryBackend::new(watchdog.context());
+        Self::with(clock, Some(tokio), watchdog, memory)
     }
 
-    /// An empty store on the same clock that has only exclusive leases, so that clients emulate readers and permits.
-    #[doc(hidden)]
+    /// An empty store on the same clock, whose clients take permits [one by one](MemoryBackend::without_permits).
     #[must_use]
-    pub fn exclusive_only(self) -> Self {
-        let profile = MemoryBackend::PROFILE.with_shared(crate::Declared::No);
-        Self::with(self.0.clock.clone(), self.0.tokio.clone(), self.watchdog().clone(), profile)
+    pub fn without_permits(self) -> Self {
+        let memory = MemoryBackend::new(self.watchdog().context()).without_permits();
+        Self::with(self.0.clock.clone(), self.0.tokio.clone(), self.watchdog().clone(), memory)
     }
 
-    fn with(clock: ManualClock, tokio: Option<TokioClock>, watchdog: Watchdog, profile: Profile) -> Self {
-        let memory = MemoryBackend::declaring(profile, watchdog.context());
+    fn with(
+        clock: ManualClock,
+        tokio: Option<TokioClock>,
+        watchdog: Watchdog,
+        memory: MemoryBackend,
+    ) -> Self {
         let script = Arc::<Script>::default();
         let scripted = Scripted {
             memory: memory.clone(),

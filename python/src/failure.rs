@@ -43,9 +43,7 @@ exceptions!(Closed => Closed, Config => ConfigError, Done => Done, Lost => Lost,
 /// The holder is a plain tuple, because no Python code may run inside this module.
 fn held(py: Python<'_>, message: String, holder: Option<&HolderView>) -> PyErr {
     let holder = holder.map(|holder| {
-        let is_users =
-            |(key, _): &(&str, &str)| ![HolderInfo::READERS_KEY, HolderInfo::DETACHED_KEY].contains(key);
-        let meta: Vec<_> = holder.info.meta().filter(is_users).collect();
+        let meta: Vec<_> = holder.info.shown_meta().collect();
         (holder.info.label(), holder.token.get(), meta, holder.remaining.map(|left| left.as_secs_f64()))
     });
     let error = py.get_type::<raised::Held>().call1((message,));

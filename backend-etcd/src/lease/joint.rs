@@ -1,4 +1,4 @@
-//! Grants that several clients renew, as the readers of earlier releases do.
+//! Joint grants, which outlive their client, as detached leases do.
 //!
 //! Such a key is never on an etcd lease that is kept alive and never in the table, so no client's sweeper or janitor deletes it. Each
 //! renewal reads the key, creates a new etcd lease, and moves the key there unless it was written meanwhile. Each lease is

@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::{
-    AcquireRequest, BootTime, Claim, Contention, HolderInfo, Mode, PollWaiter, QueueEntry, Waiter,
-    async_trait,
+    AcquireRequest, BootTime, Claim, Contention, Mode, PollWaiter, QueueEntry, Waiter, async_trait,
 };
 
 use crate::core::{File, Store};
@@ -122,9 +121,7 @@ impl Watcher {
         // A conversion keeps the token.
         let is_new = holder.as_ref().map(|it| (it.token, &it.fingerprint))
             != seen.holder.as_ref().map(|it| (it.token, &it.fingerprint));
-        // A reader can join a group of emulated readers, and a writer has to stop more from joining.
-        let is_group = holder.is_some_and(|it| it.info.meta().any(|(key, _)| key == HolderInfo::READERS_KEY));
-        let is_joinable = is_group || (look.is_shared() && self.claim.mode == Mode::Shared);
+        let is_joinable = look.is_shared() && self.claim.mode == Mode::Shared;
         // Also without a new holder, when the longest reader has left.
         let ends_sooner = now + remaining < end;
         (is_joinable && (is_new || seen.is_behind_writer))

@@ -42,10 +42,7 @@ pub(crate) fn run(
         let mut is_held = seen.holders.iter().any(is_it);
         if !is_held {
             seen = holders(client, &name).await?;
-            is_held = seen
-                .holders
-                .iter()
-                .any(|holder| is_it(holder) || (holder.is_group && holder.has_token(token)));
+            is_held = seen.holders.iter().any(is_it);
         }
         if is_held {
             // After the store's answer, which may have taken long.

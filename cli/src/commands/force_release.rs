@@ -96,14 +96,10 @@ async fn force_release(
             return Err(Failure::new(Exit::Lost, message));
         }
     }
-    let is_group = seen.name == *name && args.token.is_some_and(|token| is_held_with(&own, token));
-    if meant.is_empty() || is_group {
-        // One step ends all readers with this token, also one that has just joined. Their slots go afterwards.
-        let ending = force_grant(client, args, by.clone(), &own, || ended.clone_from(&meant)).await?;
-        let has_slot = |holder: &Holder| holder.lease != *name && !holder.view.is_shared;
-        let readers: Vec<_> = meant.into_iter().filter(has_slot).collect();
-        client.force_out(&readers, &by, &args.reason, Duration::ZERO).await?;
-        return Ok(ending);
+    let is_whole_name = seen.name == *name && args.token.is_some_and(|token| is_held_with(&own, token));
+    if meant.is_empty() || is_whole_name {
+        // One step ends all readers with this token, also one that has just joined.
+        return force_grant(client, args, by, &own, || ended.clone_from(&meant)).await;
     }
     let keep_for = keep_for(client, args, &meant).await?;
     let (Released::Released, kept) = client.force_out(&meant, &by, &args.reason, keep_for).await? else {

@@ -86,15 +86,9 @@ pub(crate) fn held(inspection: &Inspection) -> String {
     }
 }
 
-/// Leaves out the key in which readers publish their grant's owner ID, which permits a release, and the mark of a
-/// detached lease.
-fn shown_meta(holder: &HolderView) -> impl Iterator<Item = (&str, &str)> {
-    holder.info.meta().filter(|(key, _)| ![HolderInfo::READERS_KEY, HolderInfo::DETACHED_KEY].contains(key))
-}
-
 pub(crate) fn holder_json(holder: &HolderView) -> Value {
     let meta: serde_json::Map<String, Value> =
-        shown_meta(holder).map(|(key, value)| (key.to_owned(), json!(value))).collect();
+        holder.info.shown_meta().map(|(key, value)| (key.to_owned(), json!(value))).collect();
     let mut json = json!({
         "fingerprint": holder.fingerprint,
         "token": holder.token.to_string(),
@@ -269,7 +263,7 @@ pub(crate) fn card(inspection: &Inspection) -> String {
         if !holder.info.label().is_empty() {
             text.push_str(&format!("owner     {}\n", holder.info.label()));
         }
-        for (key, value) in shown_meta(holder).filter(|(key, _)| !key.starts_with(OWN_KEYS)) {
+        for (key, value) in holder.info.shown_meta().filter(|(key, _)| !key.starts_with(OWN_KEYS)) {
             text.push_str(&match key {
                 "host" | "pid" => format!("{key:<10}{value}\n"),
                 _ => format!("meta      {key}={value}\n"),

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::{
-    AcquireRequest, Claim, Declared, Grant, HolderInfo, LeaseBackend, LeaseName, Mode, RenewAnswer,
-};
+use leasehold_core::{AcquireRequest, Claim, Grant, HolderInfo, LeaseBackend, LeaseName, Mode, RenewAnswer};
 
 use crate::case::check;
 use crate::checker::Property;
@@ -20,10 +18,7 @@ pub(super) fn excuse_conversion(bench: &Bench) {
 fn reader(node: &Node, name: &LeaseName) -> Result<AcquireRequest, Failed> {
     let mut request = node.request(name, node.long_ttl());
     request.holder_info = HolderInfo::new("reader", [("k", "v")])?;
-    match node.profile().shared {
-        Declared::Yes => request.mode = Mode::Shared,
-        Declared::No => request.is_joint = true,
-    }
+    request.mode = Mode::Shared;
     Ok(request)
 }
 

@@ -74,7 +74,7 @@ pub(crate) async fn holder_hears_who_asks_for_its_lease(bench: Bench) -> Result<
 }
 
 fn has_readers(node: &Node) -> bool {
-    node.profile().shared == Declared::Yes || node.profile().joint_renewal == Declared::Yes
+    node.profile().shared == Declared::Yes
 }
 
 /// Checks that `holders` are exactly the holders of `leases`.

@@ -1,4 +1,4 @@
-//! Shared locks. A store with neither a shared mode nor joint renewal must refuse them before any write.
+//! Shared locks. A store without a shared mode must refuse them before any write.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,13 +17,8 @@ use crate::failure::{answered, check_if_answered};
 use crate::history::Action;
 use crate::{Bench, Failed, Fate, Node, Op};
 
-/// Whether each reader has a grant of its own. Otherwise overlapping readers renew one grant together.
-fn is_native(node: &Node) -> bool {
-    node.profile().shared == Declared::Yes
-}
-
 pub(super) async fn is_supported(bench: &Bench, node: &Node) -> Result<bool, Failed> {
-    if is_native(node) || node.profile().joint_renewal == Declared::Yes {
+    if node.profile().shared == Declared::Yes {
         return Ok(true);
     }
     let refused = lock(node, &bench.name()).shared().acquire().await;
@@ -60,12 +55,6 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
         "expected ordered reader tokens above the writer's {}, got {first:?} and {second:?}",
         before.token
     );
-    if !is_native(&a) {
-        check!(
-            first.token() == token,
-            "expected overlapping readers to share a token, got {first:?} and {second:?}"
-        );
-    }
     first.complete().await?;
     for pause in [Duration::ZERO, b.ttl() * 5 / 4] {
         bench.pass(pause).await;
@@ -88,7 +77,7 @@ pub(crate) async fn readers_and_writers_exclude_each_other(bench: Bench) -> Resu
 }
 
 /// A reader that was forced out works until its next renewal. No writer enters meanwhile, whether the other reader releases or
-/// is forced out too, and whether the store or the client implements readers.
+/// is forced out too.
 pub(crate) async fn no_writer_runs_beside_a_forced_reader(bench: Bench) -> Result<(), Failed> {
     let (a, b) = bench.pair().await?;
     if !is_supported(&bench, &a).await? {
@@ -127,17 +116,9 @@ pub(crate) async fn delayed_release_ends_no_new_reader(bench: Bench) -> Result<(
     }
     let name = bench.name();
     let first = lock(&a, &name).shared().try_acquire().await?;
-    let releases = if is_native(&a) {
-        a.store.set(Op::Release, Fate::HoldRequest);
-        1
-    } else {
-        // The first release is of the reader's slot, and the second of the name.
-        a.store.set_times(Op::Release, Fate::Pass, 1);
-        a.store.then(Op::Release, Fate::HoldRequest);
-        2
-    };
+    a.store.set(Op::Release, Fate::HoldRequest);
     let leaving = tokio::spawn(first.release_grant());
-    bench.until_true("the delayed release is sent", SOON, || a.store.count(Op::Release) == releases).await?;
+    bench.until_true("the delayed release is sent", SOON, || a.store.count(Op::Release) == 1).await?;
     let second = bench.flowing(lock(&b, &name).shared().try_acquire()).await?;
     a.store.set(Op::Release, Fate::Pass);
     a.store.open();
@@ -199,7 +180,7 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
     for reader in readers {
         reader.complete().await?;
     }
-    // If an attempt has timed out, its clean-up runs now, and may be the one that ends the group.
+    // If an attempt has timed out, its clean-up runs now.
     if !a.client.pending_writes().is_empty() {
         becomes_free(&bench, &b, &name, SOON).await?;
     }
@@ -210,29 +191,6 @@ pub(crate) async fn waiting_writer_stops_new_readers(bench: Bench) -> Result<(),
         "expected a free name after the last reader, but it is taken",
     )?;
     Ok(())
-}
-
-/// A reader that joins while the last one leaves does not keep later readers out.
-pub(crate) async fn reader_that_joins_during_a_leave_admits_others(bench: Bench) -> Result<(), Failed> {
-    let (a, b) = bench.pair().await?;
-    if !is_supported(&bench, &a).await? {
-        return Ok(());
-    }
-    let name = bench.name();
-    let first = lock(&a, &name).shared().try_acquire().await?;
-    // The last reader of a group acquires a lease before it closes the group.
-    let asked = a.store.count(Op::Acquire);
-    a.store.set(Op::Acquire, Fate::HoldRequest);
-    let leaving = tokio::spawn(first.release_grant());
-    let is_closing = || a.store.count(Op::Acquire) > asked || leaving.is_finished();
-    bench.until_true("the first reader is about to end the group", SOON, is_closing).await?;
-    let second = bench.flowing(lock(&b, &name).shared().try_acquire()).await?;
-    a.store.set(Op::Acquire, Fate::Pass);
-    a.store.open();
-    joined(&bench, "the first reader has left", leaving).await??;
-    let third = bench.flowing(lock(&a, &name).shared().try_acquire()).await?;
-    second.complete().await?;
-    Ok(third.complete().await?)
 }
 
 /// A writer that queued before readers got the name is not overtaken by a later reader.
@@ -294,8 +252,8 @@ pub(crate) async fn downgrade_admits_readers_and_no_writer(bench: Bench) -> Resu
     Ok(next.complete().await?)
 }
 
-/// Garbage collection removes what readers have left, and nothing that current readers rely on.
-pub(crate) async fn collection_removes_only_ended_groups(bench: Bench) -> Result<(), Failed> {
+/// Garbage collection removes the notes that readers have left, and none that current readers rely on.
+pub(crate) async fn collection_keeps_the_notes_of_readers(bench: Bench) -> Result<(), Failed> {
     bench.isolate().await?;
     // A forgotten mark accepts a lower token.
     bench.excuse(crate::checker::Property::H3);
@@ -304,23 +262,32 @@ pub(crate) async fn collection_removes_only_ended_groups(bench: Bench) -> Result
         return Ok(());
     }
     let name = bench.name();
-    let first = lock(&a, &name).shared().try_acquire().await?;
-    let second = lock(&b, &name).shared().try_acquire().await?;
-    let forgotten = b.client.forget_readers().await?;
-    first.complete().await?;
-    check!(forgotten == 0, "expected the records of current readers to stay, but {forgotten} were removed");
-    a.refused(&name, a.ttl()).await?;
-    second.complete().await?;
-    // A store need not be able or allowed to forget, but it must not stop halfway.
-    let forgotten = match b.client.forget_readers().await {
-        Err(error) if error.kind() == ErrorKind::PermissionDenied => 0,
-        forgotten => forgotten?,
+    let reader = lock(&a, &name).shared().try_acquire().await?;
+    let holders = b.client.holders(&name).await?.holders;
+    b.client.revocation(holders, b.long_ttl(), "an operator", "a note").notify().await?;
+    let movable = b.store.facets().movable.ok_or_else(|| Failed::new("no movable facet"))?;
+    let notes = async || {
+        let mut all: Vec<LeaseName> = movable.fenced_names().try_collect().await?;
+        all.retain(|it| it.is_reserved() && it.as_str().ends_with(name.as_str()));
+        Ok::<_, Failed>(all)
     };
-    if forgotten > 0 {
-        let movable = b.store.facets().movable.ok_or_else(|| Failed::new("no movable facet"))?;
-        let mut left: Vec<LeaseName> = movable.fenced_names().try_collect().await?;
-        left.retain(|left| left.as_str().ends_with(name.as_str()));
-        check!(left.is_empty(), "expected no fenced values of {name} after its last reader, got {left:?}");
+    let written = notes().await?;
+    b.client.collect_garbage().await?;
+    let kept = notes().await?;
+    check!(
+        !written.is_empty() && kept == written,
+        "expected the notes {written:?} of a current reader to stay, got {kept:?}"
+    );
+    reader.release_grant().await?;
+    b.client.collect_garbage().await?;
+    let left = notes().await?;
+    // A store need not be able or allowed to forget.
+    let admin = b.store.facets().admin.ok_or_else(|| Failed::new("no admin facet"))?;
+    let values = b.store.facets().fenced.ok_or_else(|| Failed::new("no fenced facet"))?;
+    for record in left {
+        let mark = leasehold_core::backend::high_water_mark(values, &record).await?;
+        let was_possible = matches!(admin.forget_fenced(&record, mark).await, Ok(true));
+        check!(!was_possible, "expected {record} to be collected after the last reader, but it has stayed");
     }
     Ok(lock(&a, &name).shared().try_run(async |_| ()).await?)
 }

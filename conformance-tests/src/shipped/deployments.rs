@@ -38,7 +38,7 @@ impl Capability {
             Convert => facets.convert.is_some(),
             Forgetful => facets.forgetful.is_some(),
             Fifo => profile.order == Order::Fifo,
-            SharedLocks => profile.shared == Declared::Yes || profile.joint_renewal == Declared::Yes,
+            SharedLocks => profile.shared == Declared::Yes,
         }
     }
 }

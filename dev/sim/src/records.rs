@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -67,19 +66,10 @@ const UNDECLARED_SKEW_US: u64 = 20_000_000;
 pub(crate) type Contents = BTreeMap<String, Vec<(u64, Body)>>;
 type Log = Arc<dyn Fn(fmt::Arguments<'_>) + Send + Sync>;
 
-/// A client's request that the others pause their acquires.
-#[derive(Clone, Debug, Hash)]
-pub(crate) struct Pause {
-    /// When a read can find it in force. A coarse or skewed clock hides its age.
-    pub(crate) visible: Range<u64>,
-    pub(crate) length: u64,
-}
-
 /// Clones share the records.
 #[derive(Clone)]
 pub(crate) struct Records {
     contents: Arc<Mutex<Contents>>,
-    pauses: Arc<Mutex<Vec<Pause>>>,
     time: TrueTime,
     clock: Arc<MachineClock>,
     /// A process whose server has a slow clock, and by how many microseconds.
@@ -115,7 +105,6 @@ impl Records {
         let (clock, net) = (Arc::clone(&cluster.store_clock), cluster.net.clone());
         Records {
             contents: Arc::default(),
-            pauses: Arc::default(),
             time: cluster.time.clone(),
             clock,
             slow: Arc::default(),
@@ -204,10 +193,6 @@ impl Records {
         self.lock().remove(key).is_some()
     }
 
-    pub(crate) fn pauses(&self) -> Vec<Pause> {
-        self.pauses.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
     fn behind_us(&self, process: usize) -> u64 {
         self.slow.get().filter(|(slow, _)| *slow == process).map_or(0, |(_, behind_us)| *behind_us)
     }
@@ -291,22 +276,12 @@ impl Records {
         if key.starts_with(MAILBOX) {
             Counts::add("renewal posted");
         }
-        if let Some(length) = newest_pause(key, body) {
+        if key == "meta" && String::from_utf8_lossy(&body.bytes).contains("\"length_us\":") {
             Counts::add("pause requested");
-            let blur = (self.options.clock_resolution + self.options.clock_skew).as_nanos() as u64;
-            let pause = Pause { visible: self.time.get()..self.time.get() + length + blur, length };
-            self.pauses.lock().unwrap_or_else(PoisonError::into_inner).push(pause);
         }
         writes.push((self.clock.unix_micros(), body.clone()));
         Written::Done(body.id.clone())
     }
-}
-
-/// The length of the first pause in `meta`, in nanoseconds.
-fn newest_pause(key: &str, body: &Body) -> Option<u64> {
-    let json = (key == "meta").then(|| String::from_utf8_lossy(&body.bytes))?;
-    let micros = json.split_once("\"length_us\":")?.1.split([',', '}']).next()?;
-    Some(micros.parse::<u64>().expect("a number") * 1_000)
 }
 
 /// When the waiters of a queue record expire. The entry of a pause is none, and is never removed before its expiry.

@@ -46,10 +46,6 @@ mod prove {
         Mutant::RunKeepsTheLock,
         Mutant::PermitBeyondLimit,
         Mutant::LimitChangesWhileInUse,
-        Mutant::ReaderIgnoresOtherReaders,
-        Mutant::ReaderJoinsClosedGroup,
-        Mutant::GroupClosesWithoutRecheck,
-        Mutant::ReaderIgnoresTheQueue,
         Mutant::PermitPassesWaiters,
         Mutant::LoweredLimitForgetsHolders,
         Mutant::PauseAdmitsOne,
@@ -79,11 +75,7 @@ mod prove {
     /// The defects of `waiting` that the modes of most seeds would not reach.
     fn modes(defect: Mutant) -> Option<Modes> {
         match defect {
-            Mutant::ReaderIgnoresOtherReaders
-            | Mutant::ReaderJoinsClosedGroup
-            | Mutant::GroupClosesWithoutRecheck
-            | Mutant::ReaderIgnoresTheQueue
-            | Mutant::BundleIsPartial => Some(Modes::Emulated),
+            Mutant::BundleIsPartial => Some(Modes::Emulated),
             _ => None,
         }
     }
@@ -99,8 +91,6 @@ mod prove {
     fn first_seed(scenario: Scenario, defect: Mutant) -> u64 {
         match (scenario, defect) {
             (Scenario::Leases, Mutant::ReleaseNotRetried) => 1_255,
-            (Scenario::Waiting, Mutant::ReaderJoinsClosedGroup) => 690,
-            (Scenario::Waiting, Mutant::GroupClosesWithoutRecheck) => 2_438,
             (Scenario::Waiting, Mutant::LoweredLimitForgetsHolders) => 373,
             (Scenario::Waiting, Mutant::OversizedWaiterBlocks) => 637,
             (Scenario::Waiting, Mutant::LineIsSkipped) => 588,

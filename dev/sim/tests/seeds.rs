@@ -4,7 +4,7 @@
 
 use std::ops::Range;
 
-use leasehold_sim::{Counts, Load, Modes, Scenario, search, simulate_behind, simulate_recovery};
+use leasehold_sim::{Counts, Load, Scenario, search, simulate_recovery};
 
 fn repeats(scenario: Scenario, seeds: Range<u64>) {
     let mut previous = None;
@@ -123,11 +123,6 @@ fn waiting_locks_keep_no_limit_in_use() {
 }
 
 #[test]
-fn a_reader_that_loses_its_gate_during_a_request_outlasts_the_outage() {
-    assert_eq!(simulate_behind(573, Some(Modes::Emulated), |backend| backend).violation, None);
-}
-
-#[test]
 fn a_waiter_that_joined_under_an_earlier_limit_causes_no_mismatch() {
     for seed in [7_465, 11_871] {
         passes(Scenario::Waiting, seed..seed + 1);
@@ -149,13 +144,6 @@ fn emulated_permits_keep_their_order() {
 }
 
 #[test]
-fn two_readers_on_a_slow_link_do_not_keep_closing_their_group() {
-    for seed in [16_007, 21_794] {
-        passes(Scenario::WaitingRecords, seed..seed + 1);
-    }
-}
-
-#[test]
 fn a_change_of_a_limit_outlasts_a_series_of_others() {
     passes(Scenario::WaitingRecords, 3_810..3_811);
 }
@@ -166,25 +154,10 @@ fn a_caller_on_a_slow_link_lets_a_waiter_store_their_limit() {
 }
 
 #[test]
-fn a_distant_reader_gives_up_the_slot_that_a_near_one_keeps_taking() {
-    passes(Scenario::WaitingRecords, 179_870_797_809_808..179_870_797_809_809);
-}
-
-#[test]
-fn a_distant_reader_joins_although_a_near_one_keeps_starting_groups() {
-    passes(Scenario::WaitingRecords, 179_870_797_807_130..179_870_797_807_131);
-}
-
-#[test]
 fn a_caller_with_another_limit_outwaits_a_sleeping_waiter_and_still_ends_in_time() {
     for seed in [179_876_261_580_579, 179_877_521_606_300] {
         passes(Scenario::Waiting, seed..seed + 1);
     }
-}
-
-#[test]
-fn an_abandoned_attempt_and_its_release_leave_no_empty_group_behind() {
-    passes(Scenario::Waiting, 179_877_521_703_910..179_877_521_703_911);
 }
 
 #[test]
@@ -194,18 +167,8 @@ fn a_collector_keeps_no_reader_out_and_its_leases_soon_end_after_a_crash() {
 }
 
 #[test]
-fn a_distant_reader_gets_in_between_brief_groups() {
+fn a_distant_reader_gets_in_between_brief_holds() {
     passes(Scenario::WaitingRecords, 179_878_425_709_559..179_878_425_709_560);
-}
-
-#[test]
-fn a_distant_reader_is_not_overtaken_again_once_it_has_the_gate() {
-    passes(Scenario::WaitingRecords, 179_878_653_906_848..179_878_653_906_849);
-}
-
-#[test]
-fn a_distant_reader_that_misses_whole_groups_pauses_their_readers() {
-    passes(Scenario::WaitingRecords, 179_882_271_308_883..179_882_271_308_884);
 }
 
 #[test]
@@ -277,6 +240,11 @@ fn standbys_outwait_a_leader_whose_record_is_misdated_or_deleted() {
 #[test]
 fn a_crowd_of_distant_readers_keeps_its_leases() {
     assert!(passes(Scenario::Crowd, 0..1).of("renewal posted") > 0);
+}
+
+#[test]
+fn a_burst_of_new_readers_carries_the_renewals_of_earlier_ones() {
+    passes(Scenario::Crowd, 340..341);
 }
 
 #[test]

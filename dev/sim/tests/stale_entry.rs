@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Contention, Facets, Inspection, LeaseBackend, LeaseName, OwnerId,
-    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
+    AcquireRequest, Attempt, BackendError, Contention, Facets, Inspection, LeaseBackend, LeaseName, Mode,
+    OwnerId, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Waiter, async_trait,
 };
 use leasehold_sim::{Modes, Wrap, simulate_behind};
 
@@ -59,7 +59,7 @@ impl LeaseBackend for Stale {
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
-        if !request.is_joint || self.was_used.swap(true, Ordering::Relaxed) {
+        if request.mode != Mode::Shared || self.was_used.swap(true, Ordering::Relaxed) {
             return self.inner.waiter(request).await;
         }
         let mut request = request.clone();

@@ -25,13 +25,13 @@ use crate::{
 /// * An error reports [`Effect::None`](crate::Effect::None) only if the store provably did not change.
 ///
 /// # Readers and permits
-/// Granting them is optional: the client otherwise builds them from exclusive leases.
+/// Both are optional. A store without readers refuses shared locks, and the client builds permits from exclusive leases.
 /// `Mode::admit` decides who enters, from the holders and the earlier entries of the queue. Keep `Claim::mode` in each entry, and
 /// wake every waiter whose turn has come.
 ///
 /// | | Readers | Permits |
 /// |---|---|---|
-/// | Declare | `Profile::shared` and `reader_keep_for`, beside `joint_renewal` | `Facets::grants_permits` |
+/// | Declare | `Profile::shared` and `reader_keep_for` | `Facets::grants_permits` |
 /// | The rules | `ReaderList`, in place of `Record` | those of `Facets::grants_permits`; `Semaphore` has the names |
 /// | Stored as | one record with one token, and a list with each reader's expiry | an exclusive lease per permit |
 /// | A client without the mode | sees a writer | shares the limit, and waits with the lease of the queue's name |
@@ -249,9 +249,6 @@ pub struct Facets<'a> {
     /// Takes the place of `forgetful` in a client's backend.
     #[doc(hidden)]
     pub recovery: Option<&'a dyn super::incarnation::RecoveryDelay>,
-    /// The record layer's pauses.
-    #[doc(hidden)]
-    pub pause: Option<&'a dyn super::pause::PauseRivals>,
 }
 
 /// Administrative operations. None of them changes a grant without comparing it first.

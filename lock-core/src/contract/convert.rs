@@ -13,8 +13,7 @@ pub trait Convert: Debug + Send + Sync {
     /// free in between, and its queue is ignored and unchanged. Returns `None`, and changes nothing, if neither owner holds
     /// the name.
     ///
-    /// `to` has the same name, the same TTL and another owner. Its mode is [`Mode::Shared`](crate::Mode::Shared) if the
-    /// store declares that, and otherwise it is [joint](AcquireRequest::is_joint).
+    /// `to` has the same name, the same TTL and another owner. Its mode is [`Mode::Shared`](crate::Mode::Shared).
     ///
     /// # Behaviour
     /// * The new grant has the owner and holder information of `to`, and the token of `from`.

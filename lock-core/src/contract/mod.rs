@@ -10,7 +10,6 @@ pub(crate) mod last_grants;
 pub(crate) mod member;
 pub(crate) mod movable;
 pub(crate) mod observe;
-pub(crate) mod pause;
 pub(crate) mod profile;
 pub(crate) mod request;
 pub(crate) mod sweep;

@@ -67,13 +67,8 @@ pub(crate) const ORIGINAL_KEY: &str = "leasehold:original";
 /// The holder metadata of a detached lease that was acquired through a migration URL.
 pub(crate) const PREPARED_KEY: &str = "leasehold:prepared";
 
-/// The holder metadata with the fingerprint of a migrating reader's lease. Its slots have other owners.
+/// The holder metadata that marks a reader that a migration can move. It has the reader's fingerprint.
 pub(crate) const READER_KEY: &str = "leasehold:reader";
-
-/// The fingerprint of the migrating reader that `holder` stands for.
-pub(crate) fn migrating_reader(holder: &HolderView) -> Option<&str> {
-    holder.info.meta().find(|(key, _)| *key == READER_KEY).map(|(_, fingerprint)| fingerprint)
-}
 
 /// A holder in the target with the token that it was granted.
 pub(crate) fn unmarked_holder(mut holder: HolderView) -> HolderView {

@@ -120,11 +120,11 @@ pub struct Profile {
     pub wait: WaitMode,
     /// The failures that a token survives.
     pub durability: Durability,
-    /// Whether [`Mode::Shared`] is supported.
+    /// Whether [`Mode::Shared`] is supported. [`Lock::shared`](crate::Lock::shared) needs this.
     pub shared: Declared,
     /// Whether several clients can renew and release a grant that was acquired with [`AcquireRequest::is_joint`], given its
     /// owner ID. The grant must not depend on any of their connections, and a renewal with the same TTL must never shorten
-    /// it. [`Lock::shared`](crate::Lock::shared) needs this or [`Profile::shared`].
+    /// it. [Detached leases](crate::Lock::acquire_detached) need this.
     pub joint_renewal: Declared,
     /// Whether [`Admission::Queue`] is supported.
     pub queue: Declared,

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 
 use crate::{BackendError, HoldMode, LeaseName};
 
-/// Shows a store's queues to people. No acquire depends on it.
+/// Shows a store's queues. Mutual exclusion never depends on it.
 #[async_trait]
 pub trait ListWaiters: Debug + Send + Sync {
     /// The first [`WaiterView::LISTED_MAX`] live entries of the queue of `name`, in order. `None` if this store has no queue

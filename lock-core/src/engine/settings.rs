@@ -132,6 +132,18 @@ impl Default for Settings {
 }
 
 impl Settings {
+    /// Those of a gate or a guard, to which the user's limits and delays do not apply. A killed waiter keeps its gate until
+    /// that expires, so the TTL is as short as a queue entry's.
+    pub(crate) fn of_internal_lease(&self, store: &crate::Profile) -> Settings {
+        Settings {
+            ttl: self.ttl.min(crate::backend::QueueEntry::TTL_MAX.max(store.ttl_min)),
+            outage_limit: self.outage_limit,
+            outlasts_denials: self.outlasts_denials,
+            holder: self.holder.clone(),
+            ..Settings::new()
+        }
+    }
+
     /// Default TTL.
     pub const TTL: Duration = crate::deadline::DEFAULT_TTL;
     /// The largest `min_hold`, `max_hold` and `lock_delay`: ten years.

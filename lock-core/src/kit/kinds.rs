@@ -11,8 +11,8 @@ use crate::LeaseName;
 pub enum Removal {
     /// It is a lease, and goes like any other free name.
     AsLease,
-    /// When the lock is free, so that its group of readers has ended.
-    WithGroup,
+    /// When the lock is free, so that its readers have left.
+    WithReaders,
     /// When the semaphore has no holder and no waiter, unless an operator has set its limit.
     WhenIdle,
     /// When the lock is free, and all its runs were reset or have expired.
@@ -50,17 +50,18 @@ macro_rules! kinds {
     };
 }
 
+// Only readers of 0.1.6 write `Gate`, `Closing`, and the four kinds from `Readers` to `ClosedGroupApart`.
 kinds! {
     Gate "gate/" AsLease,
     PermitGate "permit-gate/" AsLease,
     Closing "closing/" AsLease,
     Vote "ill/" AsLease,
     Mailbox "renewals-" AsLease,
-    Readers "readers/" WithGroup,
-    ClosedGroup "readers-closed/" WithGroup,
-    ReadersApart "migration:readers/" WithGroup,
-    ClosedGroupApart "migration:closed/" WithGroup,
-    ReaderNotes "reader-notes/" WithGroup,
+    Readers "readers/" WithReaders,
+    ClosedGroup "readers-closed/" WithReaders,
+    ReadersApart "migration:readers/" WithReaders,
+    ClosedGroupApart "migration:closed/" WithReaders,
+    ReaderNotes "reader-notes/" WithReaders,
     Limit "limit/" WhenIdle,
     Periods "once/" WhenSpent,
     KeyList "once-for/" WhenSpent,

@@ -1,4 +1,4 @@
-//! Building blocks for backends: records, waiters, queues, timers, blocking calls and readers.
+//! Building blocks for backends: records, waiters, queues, timers and blocking calls.
 
 pub(crate) mod absence;
 pub(crate) mod backoff;
@@ -13,7 +13,7 @@ pub(crate) mod kinds;
 pub(crate) mod limit;
 pub(crate) mod names;
 pub(crate) mod reader_list;
-pub(crate) mod readers;
+pub(crate) mod reader_records;
 pub(crate) mod record;
 pub(crate) mod recovery;
 pub(crate) mod request_timeout;

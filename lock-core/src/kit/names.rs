@@ -24,11 +24,6 @@ impl Names {
         legal(format!("{}#{kind}-{index}", self.0))
     }
 
-    /// The lease that waiting readers take in turn, and with which a waiting writer stops new readers.
-    pub(crate) fn gate(&self) -> LeaseName {
-        self.internal(RecordKind::Gate)
-    }
-
     /// A lease or a set of fenced values for bookkeeping.
     pub(crate) fn internal(&self, kind: RecordKind) -> LeaseName {
         legal(format!("{}{}{}", LeaseName::RESERVED, kind.prefix(), self.0))

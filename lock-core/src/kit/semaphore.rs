@@ -3,11 +3,13 @@
 use super::kinds::RecordKind;
 use super::names::Names;
 use crate::backend::Rival;
-use crate::{BackendError, FencedValue, HolderInfo, Inspection, LeaseBackend, LeaseName, Mode, Permits};
+use crate::{
+    BackendError, FencedValue, HoldMode, HolderInfo, Inspection, LeaseBackend, LeaseName, Mode, Permits,
+};
 
 /// The metadata of the queue's lease, if its holder needs more than one permit.
 const COUNT_KEY: &str = "leasehold.permits";
-/// The metadata of the queue's lease, if its holder wants the name's lock.
+/// The metadata of the queue's lease, if its holder wants the name's lock. Its value is the mode.
 const LOCK_KEY: &str = "leasehold.lock";
 
 /// Where a semaphore is stored, for a backend that [grants permits](crate::Facets::grants_permits).
@@ -65,10 +67,25 @@ impl Semaphore {
         values.get(&self.limit(), Self::LIMIT_KEY).await
     }
 
-    /// What the holder of the queue's lease waits for, by its metadata. It precedes all entries.
-    pub fn first_waiter(info: &HolderInfo) -> Mode {
-        let count = info.meta().find(|(key, _)| *key == COUNT_KEY).and_then(|(_, count)| count.parse().ok());
-        Mode::Permits(Permits::new(count.unwrap_or(1), 0))
+    /// What the holder of the queue's lease waits for, by its metadata. It precedes all entries. A waiter for the name's lock
+    /// needs the whole `capacity`.
+    pub fn first_waiter(info: &HolderInfo, capacity: u32) -> Mode {
+        let count = match Self::wanted_by(info) {
+            HoldMode::Permit => {
+                info.meta().find(|(key, _)| *key == COUNT_KEY).and_then(|(_, count)| count.parse().ok())
+            }
+            _ => Some(capacity),
+        };
+        Mode::Permits(Permits::new(count.unwrap_or(1).max(1), 0))
+    }
+
+    /// How the holder of the queue's lease wants to hold the name.
+    pub(crate) fn wanted_by(info: &HolderInfo) -> HoldMode {
+        match info.meta().find(|(key, _)| *key == LOCK_KEY) {
+            Some((_, mode)) if mode == HoldMode::Shared.word() => HoldMode::Shared,
+            Some(_) => HoldMode::Exclusive,
+            None => HoldMode::Permit,
+        }
     }
 
     /// The reverse of [`Semaphore::first_waiter`].
@@ -76,13 +93,14 @@ impl Semaphore {
         if count > 1 { info.with_note(COUNT_KEY, count.to_string()) } else { info.clone() }
     }
 
-    /// The holder information of a first waiter that wants the lock, and so needs all `count` permits to be free.
-    pub(crate) fn waiting_for_lock(count: u32, label: &str) -> HolderInfo {
-        Self::waiting_for(count, &HolderInfo::new(label, [(LOCK_KEY, "1")]).unwrap_or_default())
+    /// The holder information of a first waiter that wants the lock. Clients of 0.1.6 see one that needs `count` permits.
+    pub(crate) fn waiting_for_lock(count: u32, label: &str, is_reader: bool) -> HolderInfo {
+        let mode = if is_reader { HoldMode::Shared } else { HoldMode::Exclusive };
+        Self::waiting_for(count, &HolderInfo::new(label, [(LOCK_KEY, mode.word())]).unwrap_or_default())
     }
 
     pub(crate) fn is_lock_first(queue: &Inspection) -> bool {
-        queue.holder().is_some_and(|first| first.info.meta().any(|(key, _)| key == LOCK_KEY))
+        queue.holder().is_some_and(|first| Self::wanted_by(&first.info) != HoldMode::Permit)
     }
 
     /// The number of waiters that an inspection of the queue shows.

@@ -29,17 +29,6 @@ pub(crate) async fn inspect_many(
     Ok(seen)
 }
 
-/// The state of one name, with no more than [`inspect_many`] shows. The exact remaining time costs some stores a request.
-pub(crate) async fn inspect_one(
-    store: &dyn LeaseBackend,
-    name: &LeaseName,
-) -> Result<Inspection, BackendError> {
-    match inspect_many(store, std::slice::from_ref(name)).await?.pop() {
-        Some(seen) => Ok(seen),
-        None => store.inspect(name).await,
-    }
-}
-
 /// A wait for the release of any of several names.
 pub(crate) struct Watch {
     store: Arc<dyn LeaseBackend>,

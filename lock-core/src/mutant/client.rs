@@ -10,7 +10,6 @@ use async_trait::async_trait;
 use tokio::runtime::Handle;
 
 use super::{Mutant, planted};
-use crate::kit::readers;
 use crate::{
     AcquireRequest, Attempt, BackendError, BootTime, Contention, Declared, Effect, ErrorKind, Expiry, Facets,
     Inspection, LeaseBackend, LeaseName, LostCause, OwnerId, Profile, ReleaseRequest, Released, RenewAnswer,
@@ -39,7 +38,6 @@ pub(crate) fn misled(store: Arc<dyn LeaseBackend>, timeout: Duration) -> (Arc<dy
     let mut profile = store.profile().clone();
     match planted() {
         Some(Mutant::BatchMaxIgnored) => profile.batch_max = usize::MAX,
-        Some(Mutant::ModesAreEmulated) => profile.shared = Declared::No,
         Some(Mutant::MinHoldNotRefused) => profile.keep_for = Declared::Yes,
         Some(Mutant::LockDelayNotRefused) => profile.expiry = Expiry::Ttl,
         Some(Mutant::FixedTtlIsChanged) => profile.ttl_change = TtlChange::InPlace,
@@ -112,8 +110,8 @@ impl LeaseBackend for Misled {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<Attempt, BackendError> {
-        if planted() == Some(Mutant::WriterStarves) && readers::is_blocking(&request.holder_info) {
-            return Ok(Attempt::Held(Contention::default()));
+        if planted() == Some(Mutant::ReaderLooksFirst) && request.mode == crate::Mode::Shared {
+            self.store.inspect(&request.name).await?;
         }
         let mut attempt = self.store.acquire(request).await.map_err(mistaken)?;
         if let Attempt::Granted(grant) = &mut attempt {
@@ -191,7 +189,11 @@ impl LeaseBackend for Misled {
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
-        self.store.inspect(name).await
+        let mut seen = self.store.inspect(name).await?;
+        if planted() == Some(Mutant::ReadersShownAsOne) {
+            seen.holders.truncate(1);
+        }
+        Ok(seen)
     }
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {

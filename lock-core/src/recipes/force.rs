@@ -1,15 +1,11 @@
-//! Forces holders out, one by one, and frees the name after its last reader.
+//! Forces holders out, one by one.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use super::holders::granted;
-use crate::contract::movable::migrating_reader;
-use crate::kit::names::Names;
-use crate::kit::readers::{Group, Roster};
 use crate::{
-    BackendError, Contention, Declared, Effect, ErrorKind, ForceRelease, HoldMode, Holder, HolderView,
-    Holders, Inspection, LeaseClient, LeaseName, PollWaiter, Released, Token, Waiter,
+    BackendError, Declared, Effect, ForceRelease, HoldMode, Holder, HolderView, Holders, Inspection,
+    LeaseClient, LeaseName, Released, Token,
 };
 
 const OP: &str = "force_release";
@@ -17,7 +13,7 @@ const OP: &str = "force_release";
 impl Holder {
     /// Whether this is one exclusive holder, whose token passes to readers if it downgrades its lease.
     pub(super) fn is_writer(&self) -> bool {
-        self.mode == HoldMode::Exclusive && !self.is_group
+        self.mode == HoldMode::Exclusive && !self.is_any_with_token
     }
 }
 
@@ -69,8 +65,8 @@ impl LeaseClient {
             return Ok(Duration::ZERO);
         }
         let is_meant = |view: &&HolderView| {
-            let fingerprint = migrating_reader(view).unwrap_or(&view.fingerprint);
-            !view.is_shared || holders.iter().any(|it| !it.is_reader() || it.view.fingerprint == fingerprint)
+            !view.is_shared
+                || holders.iter().any(|it| !it.is_reader() || it.view.fingerprint == view.fingerprint)
         };
         let left = |seen: &Inspection| {
             let own = seen.holders.iter().filter(is_meant).filter_map(|view| view.remaining).max();
@@ -99,7 +95,7 @@ impl LeaseClient {
     }
 
     /// Ends the grants of `holders`, and no other. Returns [`Released::Released`] if any of them still held, and how
-    /// long their leases stay unavailable: `keep_for`, but for a reader beside others at most their TTL in a group, and zero on
+    /// long their leases stay unavailable: `keep_for`, but zero for a reader beside others on
     /// a store whose shared mode lacks [`reader_keep_for`](crate::Profile::reader_keep_for).
     /// A writer that has [downgraded](crate::Lease::downgrade) its lease is left alone.
     ///
@@ -107,7 +103,7 @@ impl LeaseClient {
     /// As [`LeaseAdmin::force_release`](crate::LeaseAdmin::force_release). Some grants may have been ended.
     ///
     /// # Cancel safety
-    /// If the future is dropped, some grants may have been ended. A name whose readers are gone expires.
+    /// If the future is dropped, some grants may have been ended.
     pub async fn force_out(
         &self,
         holders: &[Holder],
@@ -122,7 +118,6 @@ impl LeaseClient {
 impl Force<'_> {
     pub(crate) async fn out(&self, holders: &[Holder]) -> Result<(Released, Duration), BackendError> {
         let (mut outcome, mut kept) = (Released::AlreadyReleased, Duration::ZERO);
-        let mut groups = Vec::new();
         for holder in holders {
             for (lease, view) in &holder.grants {
                 if holder.is_writer() && self.has_readers(lease).await? {
@@ -136,39 +131,24 @@ impl Force<'_> {
                     let seen = self.client.inspect(lease).await?;
                     seen.holders.iter().any(|other| other.fingerprint != view.fingerprint)
                 };
-                let is_slot = holder.is_reader() && !view.is_shared;
                 let is_kept = !has_peers || self.client.serving_profile().reader_keep_for == Declared::Yes;
-                let keep_for = if is_slot {
-                    // A kept slot stops the group's release, but not its expiry. It would also stop later groups' releases.
-                    let group = Group::of(self.client.inspect(&holder.name).await?.holder());
-                    group.map_or(Duration::ZERO, |group| group.ttl.min(self.keep_for))
-                } else if is_kept || self.client.backend().facets().serving.is_some() {
-                    // A migration passes it to each of its stores that can keep the name.
-                    self.keep_for
-                } else {
-                    Duration::ZERO
-                };
+                // A migration passes it to each of its stores that can keep the name.
+                let is_passed = is_kept || self.client.backend().facets().serving.is_some();
+                let keep_for = if is_passed { self.keep_for } else { Duration::ZERO };
                 let is_one = holder.is_reader() || holder.is_writer();
                 let released = self.end(lease, view, keep_for, is_one).await?;
                 if matches!(released, Released::Released) {
                     if is_kept {
                         kept = kept.max(keep_for);
                     }
-                    if !has_peers && !is_slot {
+                    if !has_peers {
                         self.fence(lease, view).await;
                     }
-                }
-                if is_slot && !groups.contains(&(&holder.name, holder.view.token)) {
-                    groups.push((&holder.name, holder.view.token));
                 }
                 if !matches!(outcome, Released::Released) {
                     outcome = released;
                 }
             }
-        }
-        let keep_for = if matches!(outcome, Released::Released) { self.keep_for } else { Duration::ZERO };
-        for (name, token) in groups {
-            kept = kept.max(self.end_group(name, token, keep_for).await?);
         }
         Ok((outcome, kept))
     }
@@ -179,7 +159,7 @@ impl Force<'_> {
         Ok(seen.holders.iter().any(|holder| holder.mode == HoldMode::Shared))
     }
 
-    /// `is_one`: whether native readers with the same token and another fingerprint are spared.
+    /// `is_one`: whether readers with the same token and another fingerprint are spared.
     async fn end(
         &self,
         lease: &LeaseName,
@@ -202,87 +182,5 @@ impl Force<'_> {
             // No later token is smaller. Should it fail, the first write of the next holder does the same.
             let _ = self.client.bounded(OP, Effect::Unknown, values.advance(lease, next)).await;
         }
-    }
-
-    /// Ends the group with `token` if it has no readers, and returns how long the name is kept. As a leaving reader does,
-    /// it holds the lease `closing` meanwhile, so that no reader is left in a closed group.
-    async fn end_group(
-        &self,
-        name: &LeaseName,
-        token: Token,
-        keep_for: Duration,
-    ) -> Result<Duration, BackendError> {
-        let client = self.client;
-        let Some(names) = Names::new(name) else { return Ok(Duration::ZERO) };
-        let roster = Roster::new(Arc::clone(client.backend()), client.0.watchdog.context(), names);
-        let give_up = client.now() + client.0.operation_timeout;
-        let mut backoff = PollWaiter::new(client.0.watchdog.context());
-        // A reader that leaves while this client holds `closing` relies on it to check again.
-        while let Some((view, _)) = self.empty_group(name, token).await? {
-            let Some(group) = Group::of(Some(&view)) else { break };
-            if client.bounded(OP, Effect::Unknown, roster.start_closing(group)).await? {
-                let closed = self.close(&roster, name, group, token, keep_for).await;
-                // Should this fail, the lease expires soon.
-                let _ = client.bounded(OP, Effect::Unknown, roster.stop_closing()).await;
-                if let Some(kept) = closed? {
-                    return Ok(kept);
-                }
-            }
-            if client.now() >= give_up {
-                let message = "another reader has not finished joining or leaving. The readers that were named are gone, but the name can stay taken until its TTL ends";
-                let error = BackendError::new(
-                    ErrorKind::Unavailable,
-                    Effect::Unknown,
-                    client.profile().name,
-                    OP,
-                    message,
-                );
-                return Err(error.with_name(name));
-            }
-            backoff.wait(&Contention::default()).await;
-        }
-        Ok(Duration::ZERO)
-    }
-
-    /// Closes the group before it looks at the slots again, so a reader that joins meanwhile is either seen or refused.
-    /// Returns how long the name is kept, or none if the group has a reader or has ended.
-    async fn close(
-        &self,
-        roster: &Roster,
-        name: &LeaseName,
-        group: Group,
-        token: Token,
-        keep_for: Duration,
-    ) -> Result<Option<Duration>, BackendError> {
-        if self.empty_group(name, token).await?.is_none() {
-            return Ok(None);
-        }
-        if !self.client.bounded(OP, Effect::Unknown, roster.mark_closed(group, token)).await? {
-            return Ok(Some(Duration::ZERO));
-        }
-        let Some((view, of_slots)) = self.empty_group(name, token).await? else { return Ok(None) };
-        let kept = keep_for.max(of_slots).min(self.client.profile().ttl_max);
-        if !matches!(self.end(name, &view, kept, false).await?, Released::Released) {
-            return Ok(Some(Duration::ZERO));
-        }
-        self.fence(name, &view).await;
-        Ok(Some(kept))
-    }
-
-    /// The grant of the group with `token` if it has no readers, and how long slots are kept for readers that were forced out.
-    async fn empty_group(
-        &self,
-        name: &LeaseName,
-        token: Token,
-    ) -> Result<Option<(HolderView, Duration)>, BackendError> {
-        let seen = self.client.lock_holders(name).await?;
-        let has_readers = seen.holders.iter().any(|holder| holder.mode == HoldMode::Shared);
-        if has_readers && !mutant!(ForcedReaderEndsGroup) {
-            return Ok(None);
-        }
-        let slots = seen.kept().filter(|slot| slot.name != *name).filter_map(|slot| slot.free_in);
-        let kept = slots.max().unwrap_or_default();
-        let group = seen.lease(name).and_then(|own| own.holder()).filter(|view| granted(view) == token);
-        Ok(group.map(|view| (view.clone(), kept)))
     }
 }

@@ -2,25 +2,18 @@
 //!
 //! | Holder | Stored as |
 //! |---|---|
-//! | exclusive, or a reader on a store with a shared mode | a grant of `NAME` |
-//! | any other reader | `NAME#reader-K`, while its group holds `NAME` |
+//! | exclusive, or a reader | a grant of `NAME` |
 //! | a holder of permits | one or more `NAME#permit-K`, of which the others carry the first one's fingerprint |
 //!
-//! A name of these forms is a lock of its own if `NAME` has no group, or is no semaphore. Programs address one reader by its
-//! lease, so a native reader also answers to a `NAME#reader-K`, which is derived from its fingerprint.
+//! A name of that form is a lock of its own if `NAME` is no semaphore. Programs address one reader by its lease, so a reader also
+//! answers to `NAME#reader-K`, which is derived from its fingerprint.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use futures_util::future::try_join_all;
-
-use crate::contract::movable::{READER_KEY, migrating_reader, unmarked_holder};
-use crate::kit::names::Names;
-use crate::kit::readers::{Group, Roster};
-use crate::kit::watch::CONCURRENT_MAX;
+use crate::contract::movable::{READER_KEY, unmarked_holder};
 use crate::{
-    BackendError, Declared, Effect, ErrorKind, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient,
-    LeaseName, Profile, Token,
+    BackendError, Declared, HoldMode, HolderInfo, HolderView, Inspection, LeaseClient, LeaseName, Profile,
+    Token,
 };
 
 /// One holder of a name: an exclusive holder, a reader, or a holder of permits.
@@ -32,15 +25,15 @@ pub struct Holder {
     /// How it holds the name.
     pub mode: HoldMode,
     /// Its lease; of several permits, the one with the lowest index. The client's calls take it to mean this holder.
-    /// A native reader's `NAME#reader-K` is not stored, so backends do not know it. On a store without
+    /// A reader's `NAME#reader-K` is not stored, so backends do not know it. On a store without
     /// [`Profile::joint_renewal`], a reader has `NAME` here.
     pub lease: LeaseName,
-    /// Its fingerprint, token, label and times. A reader has the token of its group.
+    /// Its fingerprint, token, label and times. Readers that overlap have the same token.
     pub view: HolderView,
     /// The number of waiters for the name in this mode, if the store knows it.
     pub waiting: Option<u64>,
-    /// Whether this entry stands for all readers of a group, because they could not be listed.
-    pub is_group: bool,
+    /// Only its token is known, so it stands for all who have that.
+    pub(crate) is_any_with_token: bool,
     /// Its grants as the store shows them, the lowest permit first.
     pub(crate) grants: Vec<(LeaseName, HolderView)>,
 }
@@ -49,7 +42,7 @@ impl Holder {
     pub(crate) fn new(lease: &LeaseName, view: &HolderView, mode: HoldMode, waiting: Option<u64>) -> Self {
         let grants = vec![(lease.clone(), view.clone())];
         let (name, lease, view) = (lease.given(), lease.clone(), view.clone());
-        Holder { name, mode, lease, view, waiting, is_group: false, grants }
+        Holder { name, mode, lease, view, waiting, is_any_with_token: false, grants }
     }
 
     /// How many permits it holds; zero in the other modes.
@@ -65,28 +58,28 @@ impl Holder {
 
     /// Whether this is one reader, which only its fingerprint identifies.
     pub(crate) fn is_reader(&self) -> bool {
-        self.mode == HoldMode::Shared && !self.is_group
+        self.mode == HoldMode::Shared
     }
 
     fn has_lease(&self, lease: &LeaseName) -> bool {
-        self.grants.iter().any(|(name, _)| name == lease) || self.native_lease().as_ref() == Some(lease)
+        self.grants.iter().any(|(name, _)| name == lease) || self.reader_lease().as_ref() == Some(lease)
     }
 
-    fn native_lease(&self) -> Option<LeaseName> {
+    fn reader_lease(&self) -> Option<LeaseName> {
         self.view.is_shared.then(|| self.name.of_reader(&self.view.fingerprint)).flatten()
     }
 
-    /// Whether this is a reader that a migration can move to another lease and token.
+    /// Whether this is a reader that a migration can move to another token.
     fn is_moving(&self) -> bool {
-        self.is_reader() && self.grants.iter().any(|(_, view)| migrating_reader(view).is_some())
+        let is_marked = |view: &HolderView| view.info.meta().any(|(key, _)| key == READER_KEY);
+        self.is_reader() && self.grants.iter().any(|(_, view)| is_marked(view))
     }
 
     /// Whether `leases` show one of its grants.
     pub(crate) fn is_among(&self, leases: &[Inspection]) -> bool {
         if self.is_moving() {
             let mut views = leases.iter().flat_map(|seen| &seen.holders);
-            return views
-                .any(|view| migrating_reader(view).unwrap_or(&view.fingerprint) == self.view.fingerprint);
+            return views.any(|view| view.fingerprint == self.view.fingerprint);
         }
         self.grants.iter().any(|(lease, own)| {
             leases.iter().filter(|seen| seen.name == *lease).flat_map(|seen| &seen.holders).any(|view| {
@@ -116,76 +109,56 @@ pub struct Holders {
     pub limit: Option<usize>,
 }
 
-/// The holders that one lease shows by itself. A group of readers is one entry.
+/// The holders that one lease shows by itself.
 impl From<Inspection> for Holders {
     fn from(seen: Inspection) -> Self {
-        Holders::resolve(seen.name.given(), vec![seen], false)
+        Holders::resolve(lock_of(&seen), vec![seen])
     }
 }
 
 impl Holders {
-    /// `has_readers`: whether `leases` include all slots of readers.
-    fn resolve(name: LeaseName, mut leases: Vec<Inspection>, has_readers: bool) -> Self {
+    fn resolve(name: LeaseName, mut leases: Vec<Inspection>) -> Self {
         leases.sort_by_cached_key(|seen| seen.name.slot().map(|(_, mode, index)| (mode.word(), index)));
         leases.dedup_by(|a, b| a.name == b.name);
-        let own = leases.iter().find(|seen| seen.name == name);
-        let group = own.filter(|own| Group::of(own.holder()).is_some());
-        let shared = own.filter(|own| own.holder().is_some_and(|holder| holder.is_shared));
         let mut holders: Vec<Holder> = Vec::new();
         for (seen, view) in leases.iter().flat_map(|seen| seen.holders.iter().map(move |view| (seen, view))) {
-            let holder = |mode| {
-                let mut holder =
-                    Holder { name: name.clone(), ..Holder::new(&seen.name, view, mode, seen.waiting) };
-                if let Some(fingerprint) = holder.view.info.take_note(READER_KEY) {
-                    holder.view.fingerprint = fingerprint;
-                }
-                holder
+            let mode = match is_permit_of(seen, &name) {
+                true => HoldMode::Permit,
+                false if view.is_shared => HoldMode::Shared,
+                false => HoldMode::Exclusive,
             };
-            // The readers of a migration's source hide the group in its target.
-            let group = group.or(shared.filter(|_| migrating_reader(view).is_some()));
-            match (seen.name.slot_of().filter(|_| seen.name != name).map(|(_, mode)| mode), group) {
-                (Some(HoldMode::Permit), _) => {
-                    let mut permit = holder(HoldMode::Permit);
-                    if let Some(first) = permit.view.info.take_note(HolderInfo::BUNDLE_KEY) {
-                        permit.view.fingerprint = first;
-                    }
-                    let is_same = |known: &&mut Holder| {
-                        known.mode == HoldMode::Permit && known.view.fingerprint == permit.view.fingerprint
-                    };
-                    match holders.iter_mut().find(is_same) {
-                        Some(known) => known.grants.append(&mut permit.grants),
-                        None => holders.push(permit),
-                    }
-                }
-                (Some(_), Some(group)) if !view.is_shared => {
-                    let mut reader = Holder { waiting: group.waiting, ..holder(HoldMode::Shared) };
-                    // The slot's note of a migration would hide the group's token.
-                    reader.view = unmarked_holder(reader.view);
-                    reader.view.token = granted(&group.holders[0]);
-                    holders.push(reader);
-                }
-                // A slot without a group: its reader is not admitted, or has lost the name. `NAME` shows a native reader.
-                (Some(_), _) => {}
-                (None, _) if view.is_shared => holders.push(holder(HoldMode::Shared)),
-                (None, Some(_)) if has_readers && !mutant!(ReadersShownAsOne) => {}
-                (None, Some(_)) => holders.push(Holder { is_group: true, ..holder(HoldMode::Shared) }),
-                (None, None) => holders.push(holder(HoldMode::Exclusive)),
+            let mut holder =
+                Holder { name: name.clone(), ..Holder::new(&seen.name, view, mode, seen.waiting) };
+            holder.view.info.take_note(READER_KEY);
+            holder.view.info.take_note(HolderInfo::LIMIT_KEY);
+            if mode == HoldMode::Permit
+                && let Some(first) = holder.view.info.take_note(HolderInfo::BUNDLE_KEY)
+            {
+                holder.view.fingerprint = first;
+            }
+            let is_same = |known: &&mut Holder| {
+                [known.mode, mode] == [HoldMode::Permit; 2]
+                    && known.view.fingerprint == holder.view.fingerprint
+            };
+            match holders.iter_mut().find(is_same) {
+                Some(known) => known.grants.append(&mut holder.grants),
+                None => holders.push(holder),
             }
         }
         Holders { name, holders, leases, limit: None }
     }
 
-    /// Gives native readers their leases, on the stores where earlier releases had one per reader.
+    /// Gives each reader a lease name of its own, on a store that can address one.
     fn with_reader_leases(mut self, store: &Profile) -> Self {
         for holder in self.holders.iter_mut().filter(|_| store.joint_renewal == Declared::Yes) {
-            if let Some(lease) = holder.native_lease() {
+            if let Some(lease) = holder.reader_lease() {
                 holder.lease = lease;
             }
         }
         self
     }
 
-    /// The stored lease with this name, or the one that has this native reader, if it was read.
+    /// The stored lease with this name, or the one that has this reader, if it was read.
     pub fn lease(&self, name: &LeaseName) -> Option<&Inspection> {
         let stored = |name: &LeaseName| self.leases.iter().find(|seen| seen.name == *name);
         stored(name).or_else(|| stored(&self.holders.iter().find(|one| one.lease == *name)?.grants[0].0))
@@ -202,10 +175,25 @@ impl Holders {
     }
 }
 
+/// `NAME` for `NAME#permit-K`, and for a reader's lease. Otherwise the lease's own name.
+fn lock_of(seen: &Inspection) -> LeaseName {
+    match seen.name.slot_of() {
+        Some((given, mode)) if mode == HoldMode::Permit || seen.holder().is_some_and(|it| it.is_shared) => {
+            given
+        }
+        _ => seen.name.clone(),
+    }
+}
+
+fn is_permit_of(seen: &Inspection, name: &LeaseName) -> bool {
+    seen.name != *name && matches!(seen.name.slot_of(), Some((_, HoldMode::Permit)))
+}
+
 fn by_name(listed: Vec<Inspection>) -> BTreeMap<LeaseName, Vec<Inspection>> {
     let mut names = BTreeMap::<_, Vec<_>>::new();
     for seen in listed {
-        names.entry(seen.name.given()).or_default().push(seen);
+        let given = seen.name.slot_of().filter(|(_, mode)| *mode == HoldMode::Permit);
+        names.entry(given.map_or_else(|| seen.name.clone(), |(given, _)| given)).or_default().push(seen);
     }
     names
 }
@@ -214,8 +202,7 @@ impl LeaseClient {
     /// Reads who holds `name`: its exclusive holder or each of its readers, and each holder of its permits. For
     /// `NAME#permit-K` or `NAME#reader-K`, only the holder of that lease.
     ///
-    /// Readers that share one grant are found in their group's fenced values, or else by a listing. If both are denied, they are
-    /// [one entry](Holder::is_group). The reads are not a snapshot, but miss nobody who holds throughout.
+    /// The reads are not a snapshot, but miss nobody who holds throughout.
     ///
     /// # Errors
     /// The backend's error, or a timeout.
@@ -226,12 +213,12 @@ impl LeaseClient {
         let is_slot = match name.slot_of() {
             Some((given, HoldMode::Shared)) => {
                 let own = self.inspect(&given).await?;
-                self.may_have_slots(&own) || Holders::from(own).holders.iter().any(|one| one.has_lease(name))
+                Holders::from(own).holders.iter().any(|one| one.has_lease(name))
             }
             _ => self.as_permit(name).await?.is_some(),
         };
         let given = if is_slot { name.given() } else { name.clone() };
-        let (mut leases, has_readers) = self.with_slots(&given).await?;
+        let mut leases = vec![self.inspect(&given).await?];
         let permits = self.inspect_permits(&given).await?;
         // After a limit was lowered, there can be more permits than that.
         let limit = if permits.is_empty() { None } else { self.limit_of(&given).await? };
@@ -240,7 +227,7 @@ impl LeaseClient {
         if !leases.iter().any(|seen| seen.name == *name) {
             leases.push(self.inspect(name).await?);
         }
-        let mut seen = Holders { limit, ..Holders::resolve(given, leases, has_readers) };
+        let mut seen = Holders { limit, ..Holders::resolve(given, leases) };
         if seen.name != *name {
             seen.holders.retain(|holder| holder.has_lease(name));
             seen.leases.retain(|lease| lease.name == *name);
@@ -274,35 +261,22 @@ impl LeaseClient {
     ) -> Result<Vec<Holders>, BackendError> {
         listed.retain(|seen| !seen.name.is_reserved() || prefix.starts_with(LeaseName::RESERVED));
         let mut all = BTreeMap::<_, Vec<_>>::new();
-        for (name, mut leases) in by_name(listed) {
-            let mode =
-                |seen: &Inspection| seen.name.slot_of().filter(|_| seen.name != name).map(|(_, mode)| mode);
-            let has = |wanted| leases.iter().any(|seen| mode(seen) == Some(wanted));
-            let (has_permits, has_slots) = (has(HoldMode::Permit), has(HoldMode::Shared));
-            // The listing may also have missed a group that has just started.
-            if has_slots && !leases.iter().any(|seen| seen.name == name) {
-                leases.extend(Some(self.inspect(&name).await?).filter(Inspection::is_taken));
-            }
-            let has_group = leases.iter().any(|seen| seen.name == name && self.may_have_slots(seen));
+        for (name, leases) in by_name(listed) {
             // A login that cannot read the semaphore still sees the holders.
+            let has_permits = leases.iter().any(|seen| is_permit_of(seen, &name));
             let permits = if has_permits { self.inspect_permits(&name).await.ok() } else { None };
             for mut seen in leases {
-                let is_own_lock = match (mode(&seen), permits.as_deref()) {
-                    (Some(HoldMode::Permit), Some([])) => true,
+                let mut lock = name.clone();
+                match permits.as_deref().filter(|_| is_permit_of(&seen, &name)) {
+                    Some([]) => lock = seen.name.clone(),
                     // Waiters queue for the semaphore, not for a permit.
-                    (Some(HoldMode::Permit), Some([any, ..])) => {
-                        seen.waiting = any.waiting;
-                        false
-                    }
-                    (Some(HoldMode::Shared), _) => {
-                        !has_group && seen.holder().is_some_and(|view| migrating_reader(view).is_none())
-                    }
-                    _ => false,
-                };
-                all.entry(if is_own_lock { &seen.name } else { &name }.clone()).or_default().push(seen);
+                    Some([any, ..]) => seen.waiting = any.waiting,
+                    None => {}
+                }
+                all.entry(lock).or_default().push(seen);
             }
         }
-        let resolved = all.into_iter().map(|(name, leases)| Holders::resolve(name, leases, true));
+        let resolved = all.into_iter().map(|(name, leases)| Holders::resolve(name, leases));
         Ok(resolved.map(|seen| seen.with_reader_leases(self.serving_profile())).collect())
     }
 
@@ -311,25 +285,12 @@ impl LeaseClient {
         self.backend().facets().serving.map_or(self.profile(), |store| store.profile())
     }
 
-    /// Whether a group holds the name, or the readers of a migration's source may hide one.
-    fn may_have_slots(&self, seen: &Inspection) -> bool {
-        let is_migrating = self.backend().facets().serving.is_some();
-        Group::of(seen.holder()).is_some()
-            || (is_migrating && seen.holder().is_some_and(|holder| holder.is_shared))
-    }
-
-    /// As [`LeaseClient::holders`], without permits.
-    pub(crate) async fn lock_holders(&self, name: &LeaseName) -> Result<Holders, BackendError> {
-        let (leases, has_readers) = self.with_slots(name).await?;
-        Ok(Holders::resolve(name.clone(), leases, has_readers))
-    }
-
     /// Reads the names of those `holders` that a migration can move.
     pub(crate) async fn moving_readers(&self, holders: &[Holder]) -> Result<Vec<Holders>, BackendError> {
         let mut read: Vec<Holders> = Vec::new();
         for holder in holders.iter().filter(|holder| holder.is_moving()) {
             if !read.iter().any(|seen| seen.name == holder.name) {
-                read.push(self.lock_holders(&holder.name).await?);
+                read.push(Holders::resolve(holder.name.clone(), vec![self.inspect(&holder.name).await?]));
             }
         }
         Ok(read)
@@ -345,55 +306,10 @@ impl LeaseClient {
         };
         Ok(holders.iter().filter_map(current).collect())
     }
-
-    /// The lease `name`, and the slots of its readers if a group holds it; and whether those could be listed.
-    async fn with_slots(&self, name: &LeaseName) -> Result<(Vec<Inspection>, bool), BackendError> {
-        let mut leases = vec![self.inspect(name).await?];
-        if !self.may_have_slots(&leases[0]) {
-            return Ok((leases, true));
-        }
-        let slots = match if_allowed(self.registered_slots(&leases[0]).await)?.flatten() {
-            None => if_allowed(self.taken(&format!("{name}#reader-")).await)?,
-            slots => slots,
-        };
-        let has_readers = slots.is_some();
-        let is_its = |slot: &Inspection| slot.is_taken() && slot.name.given() == *name;
-        leases.extend(slots.into_iter().flatten().filter(is_its));
-        Ok((leases, has_readers))
-    }
-
-    /// The slots in the roster of the group that holds `own`. None where one roster does not have them all: during a
-    /// migration, each store has its own.
-    async fn registered_slots(&self, own: &Inspection) -> Result<Option<Vec<Inspection>>, BackendError> {
-        let facets = self.backend().facets();
-        let has_roster = facets.fenced.is_some() && facets.serving.is_none();
-        let group = Group::of(own.holder()).filter(|_| has_roster);
-        let Some((group, names)) = group.zip(Names::new(&own.name)) else { return Ok(None) };
-        let roster = Roster::new(Arc::clone(self.backend()), self.0.watchdog.context(), names);
-        let slots = self.bounded("inspect", Effect::None, roster.slots(group)).await?;
-        let mut taken = self.inspect_many(&slots).await?;
-        taken.retain(Inspection::is_taken);
-        // A read of several names may show a grant's whole TTL as its remaining time.
-        let mut exact = Vec::with_capacity(taken.len());
-        for slots in taken.chunks(CONCURRENT_MAX) {
-            exact.extend(try_join_all(slots.iter().map(|slot| self.inspect(&slot.name))).await?);
-        }
-        Ok(Some(exact))
-    }
-}
-
-/// None if the store or the login does not allow the call.
-fn if_allowed<T>(answer: Result<T, BackendError>) -> Result<Option<T>, BackendError> {
-    match answer {
-        Err(e) if matches!(e.kind(), ErrorKind::Unsupported | ErrorKind::PermissionDenied) => Ok(None),
-        answer => answer.map(Some),
-    }
 }
 
 #[cfg(all(test, not(shuttle)))]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::OwnerId;
 
@@ -406,8 +322,8 @@ mod tests {
     #[test]
     fn leases_resolve_to_holders() {
         let [a, b, c] = [(); 3].map(|()| OwnerId::random());
-        let mut group = held("r", c, 5);
-        group.holders[0].info = Group::info(c, Duration::from_secs(1), false);
+        let mut reader = held("r", c, 5);
+        reader.holders[0].is_shared = true;
         let mut further = held("p#permit-10", c, 1);
         further.holders[0].info = HolderInfo::default().with_note(HolderInfo::BUNDLE_KEY, a.fingerprint());
         let listed = vec![
@@ -415,12 +331,11 @@ mod tests {
             held("p#permit-2", a, 2),
             held("p#permit-3", b, 3),
             held("p#permit-office", b, 4),
-            group,
-            held("r#reader-0", a, 6),
+            reader,
             held("x", b, 7),
             held("x#reader-0", a, 8),
         ];
-        let resolve = |(name, leases)| Holders::resolve(name, leases, true);
+        let resolve = |(name, leases)| Holders::resolve(name, leases);
         let all: Vec<_> = by_name(listed).into_iter().map(resolve).collect();
         let line =
             |h: &Holder| format!("{} {} {} {} {}", h.name, h.mode.word(), h.lease, h.view.token, h.permits());
@@ -430,11 +345,11 @@ mod tests {
                 "p permit p#permit-2 2 2",
                 "p permit p#permit-3 3 1",
                 "p#permit-office exclusive p#permit-office 4 0",
-                "r shared r#reader-0 5 0",
+                "r shared r 5 0",
                 "x exclusive x 7 0",
+                "x#reader-0 exclusive x#reader-0 8 0",
             ]
         );
-        let kept: Vec<_> = all.iter().flat_map(Holders::kept).map(|seen| seen.name.as_str()).collect();
-        assert_eq!(kept, ["x#reader-0"]);
+        assert_eq!(all.iter().flat_map(Holders::kept).count(), 0);
     }
 }

@@ -1,7 +1,7 @@
 //! Notes for and by one reader: a revocation, its answer, and progress.
 //!
-//! Readers share a token, so a note is addressed by fingerprint. A single fenced value cannot be deleted, and a group of
-//! readers may never end. So the notes of one kind share 256 values, chosen by the fingerprint's first two digits, and each
+//! Readers share a token, so a note is addressed by fingerprint. A single fenced value cannot be deleted, and readers
+//! may overlap for ever. So the notes of one kind share 256 values, chosen by the fingerprint's first two digits, and each
 //! value keeps its latest notes. Of two simultaneous writes to one value, one can be lost.
 
 use crate::kit::kinds::RecordKind;

@@ -48,7 +48,7 @@ const RUN_BYTES: usize = 32;
 const BLANK: [u8; RUN_BYTES] = [b'-'; RUN_BYTES];
 const OP: &str = "steps";
 
-/// The metadata that marks a shared grant: a group of readers, or one reader on ZooKeeper.
+/// The metadata that marks a shared grant: a group of 0.1.6's readers, or one reader on ZooKeeper.
 const SHARED_MARKS: [&str; 2] = [HolderInfo::READERS_KEY, "leasehold.shared"];
 
 /// Why a step was not run, or not recorded.

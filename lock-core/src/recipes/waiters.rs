@@ -2,7 +2,7 @@
 
 use futures_util::future::try_join3;
 
-use crate::{BackendError, Effect, HoldMode, LeaseClient, LeaseName, Semaphore, WaiterView};
+use crate::{BackendError, Effect, HoldMode, LeaseClient, LeaseName, Mode, Semaphore, WaiterView};
 
 impl LeaseClient {
     /// The clients that wait for `name`, in the order in which they will be served: at most [`WaiterView::LISTED_MAX`] for the
@@ -29,14 +29,14 @@ impl LeaseClient {
         };
         let for_permits = self.bounded("inspect", Effect::None, queues.waiters(&queue));
         let (for_lock, for_permits, gate) = try_join3(for_lock, for_permits, self.inspect(&queue)).await?;
-        // The first waiter for emulated permits holds the queue's lease.
+        // The first waiter for emulated permits holds the queue's lease, and so does a lock that waits for permits to end.
         let context = self.0.watchdog.context();
-        let first = gate.holder().map(|it| {
-            WaiterView::from_info(Semaphore::first_waiter(&it.info), &it.info, it.acquired_unix_ms, &context)
+        let first = gate.holder().map(|it| WaiterView {
+            mode: Semaphore::wanted_by(&it.info),
+            ..WaiterView::from_info(Mode::Exclusive, &it.info, it.acquired_unix_ms, &context)
         });
-        let for_permits =
-            first.into_iter().chain(for_permits.into_iter().flatten()).take(WaiterView::LISTED_MAX);
-        let for_permits = for_permits.map(|waiter| WaiterView { mode: HoldMode::Permit, ..waiter });
+        let others = for_permits.into_iter().flatten().map(|it| WaiterView { mode: HoldMode::Permit, ..it });
+        let for_permits = first.into_iter().chain(others).take(WaiterView::LISTED_MAX);
         Ok(for_lock.map(|for_lock| for_lock.into_iter().chain(for_permits).collect()))
     }
 }

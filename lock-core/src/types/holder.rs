@@ -50,12 +50,15 @@ pub enum HolderInfoError {
 crate::debug_as_display!(HolderInfoError);
 
 impl HolderInfo {
-    /// The metadata key of a grant that readers share. Its value, `OWNER/TTL_NANOS`, permits a release, so `Debug` omits it.
-    #[doc(hidden)]
-    pub const READERS_KEY: &str = "leasehold.readers";
+    /// The metadata key of a grant that readers of 0.1.6 share. Its value, `OWNER/TTL_NANOS`, permits a release, so it is
+    /// never shown.
+    pub(crate) const READERS_KEY: &str = "leasehold.readers";
 
     /// The metadata key of a holder's further permits. Its value is the fingerprint of the first.
     pub(crate) const BUNDLE_KEY: &str = "leasehold.with";
+
+    /// The metadata key of a permit that the client has chosen. Its value is the limit that the client assumed.
+    pub(crate) const LIMIT_KEY: &str = "leasehold.limit";
 
     /// The metadata key that marks a detached lease. Its value is the lease's duration in milliseconds.
     #[doc(hidden)]
@@ -63,6 +66,11 @@ impl HolderInfo {
 
     /// The metadata key that says why a name is held.
     pub const REASON_KEY: &str = "reason";
+
+    /// As [`HolderInfo::meta`], without what leasehold stores there for itself and does not show to people.
+    pub fn shown_meta(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.meta().filter(|(key, _)| ![Self::READERS_KEY, Self::LIMIT_KEY, Self::DETACHED_KEY].contains(key))
+    }
 
     /// Largest encoded size: 4 KiB.
     pub const BYTES_MAX: usize = 4096;

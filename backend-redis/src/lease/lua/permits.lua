@@ -49,7 +49,9 @@ local function waiters(key, queue, stop, enough)
   end
   local gate, at = redis.call('GET', beside(key, 'l')), 1
   if gate then
-    add(nil, tonumber(string.match(gate, '"leasehold%.permits":"(%d+)"') or 1), redis.call('PTTL', beside(key, 'l')))
+    -- A waiter for the name's lock needs all permits.
+    local all = string.find(gate, '"leasehold.lock":', 1, true) and math.max(capacity, 1)
+    add(nil, all or tonumber(string.match(gate, '"leasehold%.permits":"(%d+)"') or 1), redis.call('PTTL', beside(key, 'l')))
   end
   while at and at < (stop or #queue) and not (enough and owed >= enough) do
     local ticket, left = string.sub(queue, at + 1, at + 8), is_live(key, queue, at)

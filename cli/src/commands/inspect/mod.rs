@@ -71,11 +71,6 @@ async fn inspect(
         let read = optional(context, until, Queue::read(client, name, &seen)).await;
         read.unwrap_or_else(|cause| Queue::unread(name, &seen, cause))
     };
-    if seen.holders.iter().any(|holder| holder.is_group) {
-        write_line(
-            "leasehold: the readers are shown as one holder, because this login cannot read or list their leases",
-        );
-    }
     let own = seen.lease(&args.name).cloned().unwrap_or_else(|| Inspection::free(args.name.clone()));
     let is_permit = |lease: &&Inspection| lease.name.slot_of() == Some((args.name.clone(), HoldMode::Permit));
     let taken: Vec<_> = seen.leases.iter().filter(is_permit).collect();
@@ -111,7 +106,7 @@ async fn inspect(
     // The queue has the count, with the waiters for permits.
     let mut own = own;
     own.waiting = None;
-    let is_reader = |holder: &&Holder| holder.mode == HoldMode::Shared && !holder.is_group;
+    let is_reader = |holder: &&Holder| holder.mode == HoldMode::Shared;
     let readers = seen.holders.iter().filter(is_reader).count();
     if taken.is_empty() && readers == 0 {
         let mode =

@@ -32,7 +32,8 @@ pub(crate) fn checked_holds(records: &[AuditRecord], target: Target<'_>) -> Vec<
             });
             if names[&hold.lease].iter().any(|holder| {
                 holder.view.fingerprint == hold.owner
-                    || (holder.has_token(hold.token) && (!is_reader || holder.is_group))
+                    || (holder.has_token(hold.token)
+                        && (!is_reader || holder.mode != leasehold::HoldMode::Shared))
             }) {
                 hold.taken_over_ms = None;
             }

@@ -3,7 +3,7 @@
 use leasehold_record::Options;
 
 use super::history::{End, History, Hold, Kind, NEVER, Request, Seconds};
-use super::plan::{Host, Modes, OVERRIDE_MAX, Workload};
+use super::plan::{Host, OVERRIDE_MAX, Workload};
 use crate::counts::Counts;
 use crate::plan::{MS, Plan, SECOND};
 
@@ -49,10 +49,7 @@ pub(super) struct Bounds {
     pub(super) phase: u64,
     /// Whether the store orders the waiters of different clients.
     pub(super) is_fifo: bool,
-    modes: Modes,
     grants_permits: bool,
-    /// For how much longer a permit may be unused: an emulating client's release does not wake a native waiter.
-    unannounced: u64,
 }
 
 impl Bounds {
@@ -71,9 +68,7 @@ impl Bounds {
         let (poll, lag) = records.map(|it| (it.poll_interval, it.profile().expiry_lag)).unwrap_or_default();
         let (poll, lag) = (poll.as_nanos() as u64, lag.as_nanos() as u64);
         let handover = cleanup + CLIENT_PAUSES + poll * POLLS;
-        let is_native = workload.modes == Modes::Native && records.is_none();
-        let empty_group = if is_native { 0 } else { ttl + lag };
-        let recovery = timeout + BACKOFF_MAX.max(ttl + lag) + empty_group + handover;
+        let recovery = timeout + BACKOFF_MAX.max(ttl + lag) + handover;
         // Each request in turn: a pause, its calls or its wait for an unused lock, and work.
         let each = |host: &Host| {
             let work = if host.kinds.contains(&Kind::SetLimit) { OVERRIDE_MAX } else { host.work[2] };
@@ -91,18 +86,16 @@ impl Bounds {
             gate_passes: round_trip * 4 + records.map_or(0, |_| round_trip * 4 + poll * POLLS),
             phase,
             is_fifo: records.is_none_or(|it| it.has_queue),
-            modes: workload.modes,
             grants_permits: records.is_none(),
-            unannounced: if workload.modes == Modes::Mixed && records.is_none() { LIMIT_REFRESH } else { 0 },
         }
     }
 }
 
 /// What must hold whatever goes wrong.
-pub(super) fn safety(history: &History, modes: Modes) -> Checked {
+pub(super) fn safety(history: &History) -> Checked {
     for (index, hold) in history.holds.iter().enumerate() {
         exclusion(history, &history.holds[..index], hold)?;
-        own_ttl(history, hold, modes)?;
+        own_ttl(history, hold)?;
     }
     for request in &history.requests {
         if let End::Unexpected(error) = &request.end {
@@ -183,16 +176,12 @@ fn exclusion(history: &History, earlier: &[Hold], hold: &Hold) -> Checked {
     Ok(())
 }
 
-/// A lease has the TTL of its request. Only a reader in a group adopts a shorter one.
-fn own_ttl(history: &History, hold: &Hold, modes: Modes) -> Checked {
+/// A lease has the TTL of its request.
+fn own_ttl(history: &History, hold: &Hold) -> Checked {
     let request = history.request_of(hold);
-    if hold.is_shared && modes != Modes::Native && hold.ttl < request.ttl {
-        Counts::add("reader joined a shorter TTL");
-        return Ok(());
-    }
     let is_shorter =
         |other: &Hold| other.name == hold.name && other.is_valid_at(hold.from) && other.ttl < hold.ttl;
-    if modes == Modes::Native && history.holds.iter().any(is_shorter) {
+    if history.holds.iter().any(is_shorter) {
         Counts::add("checked: reader beside a shorter TTL");
     }
     ensure!(hold.ttl == request.ttl, hold.from, "ttl: {request} got {} s", Seconds(hold.ttl));
@@ -273,9 +262,14 @@ pub(super) fn liveness(history: &History, bounds: &Bounds) -> Checked {
         match request.kind {
             _ if request.is_try() => check.refusal(request)?,
             _ if bounds.is_fifo && check.meets_other_kind(request) => check.order_of_kinds(request)?,
-            Kind::Writer if !bounds.is_fifo => check.writer_order(request)?,
+            Kind::Writer if !bounds.is_fifo && check.meets_other_kind(request) => {
+                check.writer_order(request)?
+            }
+            Kind::Writer if !bounds.is_fifo => {
+                check.writer_order(request).and_then(|()| check.is_marked(request))?
+            }
             Kind::Writer => check.writer_order(request).and_then(|()| check.no_starvation(request))?,
-            Kind::Reader if bounds.is_fifo && bounds.modes == Modes::Native => {
+            Kind::Reader if bounds.is_fifo => {
                 check.reader_order(request).and_then(|()| check.enters_with_its_run(request))?;
             }
             Kind::Permit if bounds.is_fifo => check.permit_order(request)?,
@@ -314,16 +308,6 @@ impl Liveness<'_> {
             }
     }
 
-    /// For how long a pause can delay the last attempt of a wait, which then reads again.
-    fn paused_after(&self, request: &Request) -> u64 {
-        let pauses = self.history.pauses.iter().filter(|_| !request.is_try());
-        let last_read = request.ended.saturating_add(self.bounds.round_trip);
-        let met = pauses.filter(|it| it.visible.start <= last_read && request.began < it.visible.end);
-        let met = met.filter(|it| request.ended < it.visible.end + it.length + self.bounds.round_trip);
-        // An acquire pauses for at most an eighth of its TTL.
-        met.map(|it| it.length.min(request.ttl / 8) + self.bounds.round_trip).max().unwrap_or(0)
-    }
-
     /// While `request` waits, its lock is in use or changes hands.
     fn progress(&self, request: &Request) -> Checked {
         let History { requests, holds, calm_from, quiet_from, .. } = self.history;
@@ -350,8 +334,6 @@ impl Liveness<'_> {
         let mut times: Vec<u64> = changes.chain([from, to]).filter(|at| (from..=to).contains(at)).collect();
         times.sort_unstable();
         let bound = if request.began < *quiet_from { self.bounds.recovery } else { self.bounds.handover };
-        let bound =
-            bound + if request.kind == Kind::Permit || is_pool_locked { self.bounds.unannounced } else { 0 };
         for pair in times.windows(2).filter(|pair| pair[1] - pair[0] > bound) {
             let holders = || holds().filter(|hold| (hold.from..hold.ended).contains(&pair[0]));
             // A lock needs the whole name, so a waiter for it makes everybody behind it wait for any holder.
@@ -399,10 +381,6 @@ impl Liveness<'_> {
     /// Without faults no call fails, and a wait ends on time.
     fn quiet_end(&self, request: &Request) -> Checked {
         let Request { end, ended, wait, .. } = request;
-        if *end == End::Outage && self.is_short_of_time(request) {
-            Counts::add("emulated reader ran out of its TTL");
-            return Ok(());
-        }
         ensure!(
             !matches!(end, End::Lost | End::Outage),
             *ended,
@@ -421,64 +399,12 @@ impl Liveness<'_> {
         Ok(())
     }
 
-    /// Whether an emulating reader has used up a TTL that is shorter than the longest chain of calls. It may have had to
-    /// end a group first, which reads every registered slot three times.
-    fn is_short_of_time(&self, request: &Request) -> bool {
-        let Bounds { cleanup, overrun, .. } = self.bounds;
-        let (took, drift) = (request.ended - request.began, request.ttl / 100);
-        request.kind == Kind::Reader
-            && !request.is_native
-            && request.ttl < cleanup + overrun
-            && took.abs_diff(request.ttl) <= drift
-    }
-
     /// A limit is refused only while a permit is taken, or waited for, under another one.
     fn limit_mismatch(&self, request: &Request) -> Checked {
         let mut present = self.rivals(request).filter(|other| self.overlaps(other, request));
         let has_reason = present.any(|other| other.kind == Kind::Permit && other.limit != request.limit);
-        if !has_reason && self.is_limit_kept_by_sleeper(request) {
-            Counts::add("limit kept by a waiter that was not woken");
-            return Ok(());
-        }
-        if !has_reason && self.is_limit_kept_by_straggler(request) {
-            Counts::add("limit kept by an outdated attempt");
-            return Ok(());
-        }
         ensure!(has_reason, request.ended, "limit: {request} saw a limit that nobody used");
         Ok(())
-    }
-
-    /// Whether a caller has just used another limit, and an attempt that read the limit before that may still take a permit. It
-    /// gives the permit back, but others count it under the stored limit. Only a record store's attempts are that long.
-    fn is_limit_kept_by_straggler(&self, request: &Request) -> bool {
-        let left = self.rivals(request).filter(|old| old.limit != request.limit && old.served != NEVER);
-        let mut left =
-            left.filter(|old| (old.ended..old.ended + self.bounds.cleanup).contains(&request.began));
-        !self.bounds.grants_permits
-            && left.any(|old| {
-                let straggles = |it: &Request| it.began < old.served && request.began < it.waited_until();
-                let restored = |it: &Request| (old.ended..request.began).contains(&it.served);
-                self.rivals(request).any(straggles) && !self.rivals(request).any(restored)
-            })
-    }
-
-    /// Whether an emulating client has just held a permit under another limit, and its release has not woken a native waiter.
-    /// That waiter's entry keeps the other limit in use until it wakes.
-    fn is_limit_kept_by_sleeper(&self, request: &Request) -> bool {
-        self.rivals(request).any(|old| {
-            let unnoticed = old.ended..old.ended + self.bounds.unannounced;
-            // The refusal follows its last look at the queue by the release of the guard.
-            let looked = request.ended.saturating_sub(self.bounds.round_trip * 4);
-            let sleeps = |it: &Request| it.is_native && it.began < old.ended && looked < it.waited_until();
-            let restored =
-                |it: &Request| it.limit == request.limit && (old.ended..looked).contains(&it.served);
-            !old.is_native
-                && old.limit != request.limit
-                && old.served != NEVER
-                && unnoticed.contains(&request.began)
-                && self.rivals(request).any(sleeps)
-                && !self.rivals(request).any(restored)
-        })
     }
 
     /// Whether `other` may have been in the store while `request` waited.
@@ -490,16 +416,8 @@ impl Liveness<'_> {
     fn refusal(&self, request: &Request) -> Checked {
         let End::Held(_) = request.end else { return Ok(()) };
         Counts::add("checked: refused try");
-        if self.has_conflict(request, |other| self.overlaps(other, request)) {
-            return Ok(());
-        }
-        let lingers = |other: &Request| {
-            other.began <= request.waited_until()
-                && request.began <= self.gone_at(other) + self.paused_after(other)
-        };
-        let has_reason = self.has_conflict(request, lingers);
+        let has_reason = self.has_conflict(request, |other| self.overlaps(other, request));
         ensure!(has_reason, request.ended, "tries: {request} was refused without a holder or a waiter");
-        Counts::add("refused for an attempt that a pause had delayed");
         Ok(())
     }
 
@@ -558,8 +476,8 @@ impl Liveness<'_> {
         self.rivals(request).any(|other| other.is_other_kind(request) && self.overlaps(other, request))
     }
 
-    /// A waiter enters the semaphore's queue anew when the earlier callers of its own kind have left, and a lock also when the
-    /// limit changes. Nobody who arrives after that and conflicts with it is served first.
+    /// A waiter enters the semaphore's queue anew when the earlier callers of its own kind have left, and a lock also after a
+    /// pause. Nobody who arrives after that and conflicts with it is served first.
     fn order_of_kinds(&self, waiter: &Request) -> Checked {
         let (Bounds { handover, cleanup, .. }, until) = (self.bounds, waiter.waited_until());
         let placed = self.contends_from(waiter) + handover;
@@ -596,6 +514,30 @@ impl Liveness<'_> {
         for reader in self.rivals(writer).filter(|it| it.kind == Kind::Reader && waits.contains(&it.began)) {
             Counts::add("checked: reader behind a waiting writer");
             ensure!(!self.passes(reader, writer), reader.served, "starvation: {reader} passed {writer}");
+        }
+        Ok(())
+    }
+
+    /// Without a queue, readers stop joining those who hold the name while a writer waits for them. They may start again only
+    /// after another writer's turn.
+    fn is_marked(&self, writer: &Request) -> Checked {
+        let holds = || self.history.holds.iter().filter(|hold| writer.names.contains(&hold.name.as_str()));
+        let (from, until) = (self.contends_from(writer), writer.waited_until());
+        for joined in holds().filter(|hold| hold.is_shared && (from..until).contains(&hold.from)) {
+            let reader = self.history.request_of(joined);
+            let first = holds().filter(|it| it.token == joined.token && it.is_shared).map(|it| it.from).min();
+            // A writer that leaves takes the common mark with it.
+            let others = self.rivals(writer).filter(|it| it.kind != Kind::Reader && it.began < joined.from);
+            let left =
+                others.map(|it| self.gone_at(it)).filter(|at| *at < joined.from + self.bounds.handover);
+            let marked = left.chain(first).fold(from, u64::max) + self.bounds.handover;
+            Counts::add("checked: reader beside a writer's mark");
+            let is_late = reader.kind == Kind::Reader && reader.began > marked;
+            ensure!(
+                !is_late || !self.passes(reader, writer),
+                joined.from,
+                "starvation: {reader} passed {writer}"
+            );
         }
         Ok(())
     }
@@ -657,7 +599,7 @@ impl Liveness<'_> {
         }
         // An emulating waiter states its need only once it holds the gate. The caller leaves enough for the one that does, so
         // that one is being served.
-        let due = caller.served.saturating_add(self.bounds.handover + self.bounds.unannounced);
+        let due = caller.served.saturating_add(self.bounds.handover);
         let is_being_served = |it: &Request| it.waited_until() < due || limits.len() > 1;
         let placed = self.contends_from(waiter) + self.bounds.handover;
         let is_ahead = |it: &Request| it.began < placed && waits(it, self.bounds.gate_passes);
@@ -689,8 +631,7 @@ impl Liveness<'_> {
             // read a raised limit before them.
             let believed = self.believed_limits(waiter, until, until);
             let is_raised = believed.windows(2).any(|pair| pair[0] < pair[1]);
-            let serving =
-                self.bounds.handover + if is_raised { LIMIT_REFRESH } else { self.bounds.unannounced };
+            let serving = self.bounds.handover + if is_raised { LIMIT_REFRESH } else { 0 };
             let due = later.served.saturating_add(serving);
             // A limit that is lowered after the grant can take away what was kept for the waiter.
             let granted = later.began.max(until.saturating_sub(self.bounds.cleanup));

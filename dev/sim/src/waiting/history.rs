@@ -7,7 +7,6 @@ use leasehold_core::{LeaseName, Token};
 
 use crate::clock::TrueTime;
 use crate::plan::SECOND;
-use crate::records::Pause;
 
 /// The time of something that has not happened.
 pub(super) const NEVER: u64 = u64::MAX;
@@ -188,8 +187,6 @@ pub(super) struct History {
     pub(super) calm_from: u64,
     /// From this time on, no fault has left a trace.
     pub(super) quiet_from: u64,
-    /// The pauses that a record store was asked for.
-    pub(super) pauses: Vec<Pause>,
 }
 
 impl History {

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use leasehold_core::backend::ListWaiters;
 use leasehold_core::migrate::{Movable, NameStream};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Effect,
     ErrorKind, Facets, Fenced, FencedStore, FencedValue, ForceRelease, Grant, Inspection, LeaseAdmin,
     LeaseBackend, LeaseName, Observe, Order, Page, Profile, QueueEntries, QueueEntry, ReleaseRequest,
-    Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue, Waiter, Wakeup, Wakeups, Watcher,
+    Released, RenewAnswer, Renewal, Token, WaitMode, WaitQueue, Waiter, WaiterView, Wakeup, Wakeups, Watcher,
     async_trait,
 };
 
@@ -112,8 +113,7 @@ impl LeaseBackend for Link {
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
         self.entries.take(&request.claim.owner);
-        let is_native = self.subscriber.is_native;
-        self.ask("release", request.claim.clone(), move |server, it| server.release(it, is_native)).await
+        self.ask("release", request.claim.clone(), |server, it| server.release(it)).await
     }
 
     async fn inspect(&self, name: &LeaseName) -> Result<Inspection, BackendError> {
@@ -135,7 +135,8 @@ impl LeaseBackend for Link {
         let mut facets = Facets::default();
         facets.fenced = Some(self);
         facets.convert = Some(self);
-        facets.grants_permits = true;
+        facets.grants_permits = self.subscriber.is_native;
+        facets.waiters = Some(self);
         facets.checks_rivals = self.checks_rivals;
         facets.observe = self.observes.then_some(self);
         if self.collects {
@@ -151,6 +152,13 @@ impl LeaseBackend for Link {
 }
 
 #[async_trait]
+impl ListWaiters for Link {
+    async fn waiters(&self, name: &LeaseName) -> Result<Option<Vec<WaiterView>>, BackendError> {
+        self.ask("waiters", name.clone(), |server, name| ready(server.memory.waiters(name))).await
+    }
+}
+
+#[async_trait]
 impl WaitQueue for Link {
     async fn join(&self, claim: &Claim, ttl: Duration) -> Result<Duration, BackendError> {
         let subscriber = self.subscriber.clone();
@@ -158,8 +166,7 @@ impl WaitQueue for Link {
     }
 
     async fn leave(&self, claim: &Claim) -> Result<(), BackendError> {
-        let is_native = self.subscriber.is_native;
-        self.ask("leave", claim.clone(), move |server, claim| server.leave(claim, is_native)).await
+        self.ask("leave", claim.clone(), |server, claim| server.leave(claim)).await
     }
 }
 
@@ -289,8 +296,8 @@ impl Movable for Link {
 #[async_trait]
 impl Convert for Link {
     async fn convert(&self, from: &Claim, to: &AcquireRequest) -> Result<Option<Grant>, BackendError> {
-        let (to, is_native) = (to.clone(), self.subscriber.is_native);
-        self.ask("convert", from.clone(), move |server, from| server.convert(from, &to, is_native)).await
+        let to = to.clone();
+        self.ask("convert", from.clone(), move |server, from| server.convert(from, &to)).await
     }
 }
 

@@ -66,7 +66,7 @@ impl Run {
     fn serve_all(&mut self) -> Checked {
         let is_done = self.cluster.run_until(self.cluster.time.get() + PHASE_MAX, None, Cluster::is_done);
         let history = self.recorder.lock();
-        check::safety(&history, self.workload.modes)?;
+        check::safety(&history)?;
         if !is_done {
             return Err(check::never_served(&history, &self.bounds));
         }

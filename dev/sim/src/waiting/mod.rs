@@ -10,7 +10,6 @@
 
 mod bell;
 mod check;
-mod exclusive;
 pub(crate) mod failover;
 mod history;
 mod link;
@@ -23,10 +22,9 @@ use std::fmt::Write;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use leasehold_core::{Declared, LeaseBackend};
+use leasehold_core::LeaseBackend;
 
 use self::check::{Bounds, Violation};
-use self::exclusive::OnlyExclusive;
 use self::history::Recorder;
 use self::link::Link;
 pub use self::load::Load;
@@ -42,9 +40,7 @@ use crate::search::Outcome;
 
 /// The kinds of event without which a search proves too little.
 pub(crate) const REQUIRED: &[&str] = &[
-    "modes: native",
     "modes: emulated",
-    "modes: mixed",
     // Messages.
     "request overtook another",
     "request to a frozen store",
@@ -75,7 +71,6 @@ pub(crate) const REQUIRED: &[&str] = &[
     "permit granted beside a lowered limit",
     "downgraded",
     "read lock in a set",
-    "reader joined a shorter TTL",
     "period skipped",
     "failed job ran again",
     // Checks that had something to check.
@@ -90,6 +85,8 @@ pub(crate) const REQUIRED: &[&str] = &[
 
 /// The further ones of `waiting`.
 pub(crate) const REQUIRED_OF_MEMORY: &[&str] = &[
+    "modes: native",
+    "modes: mixed",
     "first limit without the guard",
     "request lost: acquire",
     "request lost: join",
@@ -132,6 +129,7 @@ pub(crate) const REQUIRED_OF_RECORDS: &[&str] = &[
     "coarse clock",
     "batch read",
     "several waiters queued",
+    "checked: reader beside a writer's mark",
     "store with a queue: batch reads",
     "store with a queue: single reads",
     "store without a queue: batch reads",
@@ -204,9 +202,7 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
             if workload.collector.is_some() {
                 (records.options.can_list, records.options.collects_in_background) = (true, false);
             }
-            if records.options.profile().shared == Declared::No {
-                workload.emulate_all();
-            }
+            workload.emulate_all();
             if logs_calls {
                 records.log = Some(Arc::new(move |call| store.lock().log(call)));
             }
@@ -219,11 +215,10 @@ fn run(seed: u64, setup: Setup, logs_calls: bool) -> Outcome {
     let mut run = Run { cluster, workload: Arc::new(workload), bounds, store, records, recorder };
     let ran = run.faults(wrap).and_then(|()| run.quiet());
     let mut history = run.recorder.lock().clone();
-    history.pauses = run.records.iter().flat_map(Records::pauses).collect();
     let live = ran.and_then(|()| check::liveness(&history, &run.bounds));
     let contradicted = run.records.as_ref().and_then(|records| records.broken.get().cloned());
     let audited = contradicted.map_or(Ok(()), |what| Err(Violation { at: run.cluster.time.get(), what }));
-    let mut checked = check::safety(&history, run.workload.modes).and(audited).and(live);
+    let mut checked = check::safety(&history).and(audited).and(live);
     let mut hasher = DefaultHasher::new();
     history.hash(&mut hasher);
     if let Some(load) = Load::of(seed).filter(|_| checked.is_ok()) {
@@ -266,7 +261,7 @@ impl Run {
                     Some(records) => records.audited(number, context),
                     None => Arc::new(Link::new(number, &net, &store, context, &workload)),
                 };
-                (wrap(if host.is_native { backend } else { Arc::new(OnlyExclusive::new(backend)) }), ())
+                (wrap(backend), ())
             });
             work::spawn_tasks(&mut process, number, starts > 1, &workload, &recorder);
             process

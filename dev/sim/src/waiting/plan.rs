@@ -7,14 +7,14 @@ use fastrand::Rng;
 use super::history::Kind;
 use crate::plan::{self, DRIFT_PPM_MAX, MS, Plan, SECOND, Weather};
 
-/// Which processes of a run use the store's own readers and permits. The others use the adapter.
+/// Which processes of a run use the store's own permits. The others use the adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Modes {
     /// All of them.
     Native,
     /// None.
     Emulated,
-    /// At least one of each kind. Only permits are taken both ways on one store.
+    /// At least one of each kind.
     Mixed,
 }
 
@@ -110,7 +110,7 @@ impl Workload {
         (self.has_rivals, self.checks_rivals) = (true, rng.bool());
     }
 
-    /// For a store that has no modes of its own.
+    /// For a store that grants no permits.
     pub(super) fn emulate_all(&mut self) {
         self.modes = Modes::Emulated;
         self.hosts.iter_mut().for_each(|host| host.is_native = false);
@@ -175,7 +175,7 @@ pub(super) fn draw(rng: &mut Rng, modes: Option<Modes>) -> (Plan, Workload) {
         limits: [limit, pick(rng, &[limit, limit, limit + 1])],
         pace,
         cancels: pick(rng, &[0, 10, 30]),
-        // A reader makes dozens of calls within one operation timeout.
+        // A caller for emulated permits makes many calls within one operation timeout.
         timeout: Duration::from_secs(rng.u64(3..=4)),
         observes: rng.u32(..3) > 0,
         checks_rivals: true,

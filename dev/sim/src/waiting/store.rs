@@ -163,12 +163,12 @@ impl Server {
                 match request.mode {
                     Mode::Permits(_) if was_queued => {
                         self.unlock(request.owner);
-                        self.notify_if_open(&request.name, true);
+                        self.notify_if_open(&request.name);
                     }
                     // After an expiry, nobody has woken the other readers.
                     Mode::Shared if was_queued && was_free && self.is_open_to_readers(&request.name) => {
                         Counts::add("reader woke the rest of its run");
-                        self.notify_next(&request.name, true);
+                        self.notify_next(&request.name);
                     }
                     _ => {}
                 }
@@ -182,7 +182,7 @@ impl Server {
     }
 
     /// Ends the owner's grant, and removes its queue entry.
-    pub(super) fn release(&mut self, claim: &Claim, is_native: bool) -> Result<Released, BackendError> {
+    pub(super) fn release(&mut self, claim: &Claim) -> Result<Released, BackendError> {
         self.released.insert(claim.owner);
         // The memory backend takes the time of a release from its request.
         let released = ready(self.memory.release(&ReleaseRequest::new(claim.clone(), self.clock.now())))?;
@@ -190,12 +190,12 @@ impl Server {
         if matches!(released, Released::Released) {
             self.notify_watchers(&claim.name);
             if let (Mode::Permits(_), Some(semaphore)) = (claim.mode, Semaphore::of(&claim.name)) {
-                self.notify_if_open(&semaphore.queue(), is_native);
+                self.notify_if_open(&semaphore.queue());
             }
         }
         // A reader that leaves others behind lets nobody in.
         if self.forget(claim.owner) || (matches!(released, Released::Released) && self.is_free(&claim.name)) {
-            self.notify_if_open(&claim.name, is_native);
+            self.notify_if_open(&claim.name);
         }
         self.unlock(claim.owner);
         Ok(released)
@@ -248,10 +248,10 @@ impl Server {
         Ok(held_for)
     }
 
-    pub(super) fn leave(&mut self, claim: &Claim, is_native: bool) -> Result<(), BackendError> {
+    pub(super) fn leave(&mut self, claim: &Claim) -> Result<(), BackendError> {
         ready(self.memory.leave(claim))?;
         if self.forget(claim.owner) {
-            self.notify_if_open(&claim.name, is_native);
+            self.notify_if_open(&claim.name);
         }
         self.unlock(claim.owner);
         Ok(())
@@ -281,11 +281,10 @@ impl Server {
         &mut self,
         from: &Claim,
         to: &AcquireRequest,
-        is_native: bool,
     ) -> Result<Option<Grant>, BackendError> {
         self.forget(from.owner);
         let grant = ready(self.memory.convert(from, to))?;
-        self.notify_next(&to.name, is_native);
+        self.notify_next(&to.name);
         self.unlock(from.owner);
         Ok(grant)
     }
@@ -303,22 +302,22 @@ impl Server {
         ready(self.memory.inspect(name)).is_ok_and(|found| found.free_in.is_none())
     }
 
-    /// Whether native readers hold the name, and the first waiter is one too.
+    /// Whether readers hold the name, and the first waiter is one too.
     fn is_open_to_readers(&self, name: &LeaseName) -> bool {
         self.live_entries(name).next().is_some_and(|first| first.claim.mode == Mode::Shared)
             && ready(self.memory.inspect(name))
                 .is_ok_and(|found| found.holder().is_some_and(|it| it.is_shared))
     }
 
-    fn notify_if_open(&self, name: &LeaseName, is_native: bool) {
-        if self.is_free(name) || (is_native && self.is_open_to_readers(name)) {
-            self.notify_next(name, is_native);
+    fn notify_if_open(&self, name: &LeaseName) {
+        if self.is_free(name) || self.is_open_to_readers(name) {
+            self.notify_next(name);
         }
     }
 
-    /// Notifies the first waiter. A client that `is_native` notifies a whole run of readers.
-    fn notify_next(&self, name: &LeaseName, is_native: bool) {
-        let run = self.live_entries(name).take_while(|it| is_native && it.claim.mode == Mode::Shared).count();
+    /// Notifies the first waiter, or a whole run of readers.
+    fn notify_next(&self, name: &LeaseName) {
+        let run = self.live_entries(name).take_while(|it| it.claim.mode == Mode::Shared).count();
         let next = self.live_entries(name).take(run.max(1));
         next.filter(|entry| entry.blocks_on.is_none()).for_each(|entry| self.notify(entry));
     }

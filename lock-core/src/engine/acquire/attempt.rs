@@ -22,7 +22,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join};
 
 use super::Role;
 use super::rivalry::Rivalry;
@@ -60,6 +60,8 @@ pub(crate) struct Pursuit<'a> {
     pub(super) round_trip: Duration,
     /// No exit waits for the removal of a gate or a guard.
     pub(super) is_internal: bool,
+    /// Whether it has a place in the store's queue, which a grant uses up.
+    pub(super) is_queued: bool,
     rival: Option<Rival>,
     owner: OwnerId,
     /// When an attempt last failed with an unknown outcome, unless the store has answered one since.
@@ -91,6 +93,7 @@ impl<'a> Pursuit<'a> {
             retries_until: BootTime::ZERO,
             round_trip: Duration::ZERO,
             is_internal: false,
+            is_queued: false,
             rival: None,
             owner,
             failed_at: None,
@@ -132,9 +135,12 @@ impl<'a> Pursuit<'a> {
         // A shutdown waits until it is known what came of the attempt.
         let _in_flight = client.0.pending.attempt();
         self.rival = rivalry.as_ref().map(|rivalry| rivalry.rival());
+        let is_reader = self.route.is_some_and(|route| route.role() == Role::Reader);
+        // A reader at its deadline has no place to lose, and only the store can tell whether a writer is in its way.
+        let looks_first = || !self.unclear && !(is_reader && client.now() >= self.waits_until);
         // The looks are boxed, so that they do not enlarge the future of every acquire.
-        if let Some(rivalry) = rivalry.as_mut().filter(|rivalry| rivalry.has_met && !self.unclear)
-            && let Some(seen) = Box::pin(rivalry.look(client, None)).await?
+        if let Some(rivalry) = rivalry.as_mut().filter(|rivalry| rivalry.has_met && looks_first())
+            && let Some(seen) = Box::pin(self.look_first(rivalry)).await?
         {
             return self.refused(seen).await;
         }
@@ -171,7 +177,6 @@ impl<'a> Pursuit<'a> {
                 answered_at = client.now();
             }
             // Readers that overlap have the same token.
-            let is_reader = self.route.is_some_and(|route| route.role() == Role::Reader);
             match if is_reader { Ok(()) } else { client.0.token_marks.accept(&grant.name, grant.token) } {
                 Ok(()) => return self.hold(grant, sent_at, answered_at).map(TryAcquire::Granted),
                 Err(seen) => {
@@ -186,6 +191,16 @@ impl<'a> Pursuit<'a> {
         }
     }
 
+    /// The refusal that an attempt would end with, if the other kind is in the way.
+    async fn look_first(&self, rivalry: &mut Rivalry) -> Result<Option<Contention>, BackendError> {
+        let expected = self.request(BootTime::ZERO, None).limit_record;
+        // Locks yield to a waiter for permits only while a limit is stored, and the clean-up may have removed it.
+        let is_outdated = rivalry.has_other_limit(self.client, expected);
+        let (is_outdated, seen) = try_join(is_outdated, rivalry.look(self.client, None)).await?;
+        Ok(seen
+            .map(|seen| if is_outdated { Contention { is_outdated, ..Contention::default() } } else { seen }))
+    }
+
     async fn refused(&self, mut seen: Contention) -> Result<TryAcquire, AcquireError> {
         // Such a refusal comes from reads, which a server in its recovery delay answers from outdated records.
         if self.is_emulated() || seen.rival.is_some() {
@@ -195,11 +210,18 @@ impl<'a> Pursuit<'a> {
                 delay.confirm_refusal(&request, &seen).await.map_err(|error| error.with_name(self.name))?;
             }
         }
-        if let (Some(route), Some(_), Some(_)) = (self.route, &seen.rival, &seen.holder)
+        if let (Some(route), Some(_)) = (self.route, &seen.rival)
             && !seen.is_transient
             && self.client.now() >= self.waits_until
         {
-            seen.is_transient = Box::pin(Rivalry::has_own_kind(self.client, self.name, route.role())).await;
+            let (client, name) = (self.client, self.name);
+            seen.is_transient = match (&seen.holder, route.role()) {
+                (Some(_), role) => Box::pin(Rivalry::has_own_kind(client, name, role)).await,
+                (None, Role::Reader) if seen.is_reserved_for_waiter => {
+                    Box::pin(Rivalry::may_reader_be_next(client, name)).await
+                }
+                (None, _) => false,
+            };
         }
         events::held(self.client.profile().name, self.name, &seen);
         Ok(TryAcquire::Held(seen))
@@ -208,7 +230,8 @@ impl<'a> Pursuit<'a> {
     /// Takes back the grant that was just made, if the other kind is in the way.
     async fn yield_to(&mut self, rivalry: &mut Rivalry) -> Result<Option<Contention>, BackendError> {
         let client = self.client;
-        let seen = match rivalry.look(client, None).await {
+        let patience = (self.settings.ttl / 8).min(self.waits_until.since(client.now()));
+        let seen = match rivalry.look_patiently(client, patience * u32::from(self.is_queued)).await {
             Ok(Some(seen)) => seen,
             Ok(None) => return Ok(None),
             Err(error) => {
@@ -341,11 +364,8 @@ impl<'a> Pursuit<'a> {
         let settings = &crate::mutant::misread(self.settings);
         #[cfg(not(leasehold_mutants))]
         let settings = self.settings;
-        let (client, asked) = (self.client, self.route.map(|route| (route, self.claim())));
-        let mode = asked.as_ref().map_or(Mode::Exclusive, |(_, asked)| asked.mode);
-        let shortened =
-            (mode == Mode::Shared && grant.ttl < settings.store_ttl()).then(|| within(settings, grant.ttl));
-        let settings = shortened.as_ref().unwrap_or(settings);
+        let client = self.client;
+        let mode = self.route.map_or(Mode::Exclusive, |_| self.claim().mode);
         if client.is_closed() {
             self.give_up();
             return Err(AcquireError::Closed);
@@ -362,7 +382,7 @@ impl<'a> Pursuit<'a> {
             return Err(AcquireError::GrantedTooLate { name, took, ttl });
         }
         client.note_grant(&grant.name, grant.token);
-        let keeper = asked.and_then(|(route, asked)| route.keeper(&asked, &grant));
+        let keeper = self.route.and_then(|route| route.keeper(&grant));
         let client = keeper.as_ref().unwrap_or(client);
         let mut cell = LeaseCell::new(
             Claim { mode, ..grant.claim() },
@@ -426,20 +446,6 @@ impl Drop for Pursuit<'_> {
         if self.unclear || self.late_until.is_some() {
             self.give_up();
         }
-    }
-}
-
-/// The settings of a reader that has joined readers with a shorter TTL, which it has to renew in time.
-fn within(settings: &Settings, store_ttl: Duration) -> Settings {
-    let ttl = if mutant!(ReaderKeepsItsLongerTtl) {
-        settings.ttl
-    } else {
-        store_ttl.saturating_sub(settings.lock_delay)
-    };
-    Settings {
-        ttl,
-        stop_margin: settings.stop_margin.mul_f64(ttl.div_duration_f64(settings.ttl)),
-        ..settings.clone().needing(settings.needs().min(ttl / 2))
     }
 }
 

@@ -12,7 +12,6 @@ pub(crate) mod meter;
 mod nesting;
 pub(crate) mod outcome;
 mod queued;
-pub(crate) mod readers;
 mod rivalry;
 mod step;
 pub(crate) mod throttle;
@@ -30,7 +29,6 @@ use tracing::Instrument;
 
 use crate::engine::events;
 use crate::engine::modes::Route;
-use crate::kit::readers::{Group, has_groups};
 use crate::kit::retry::{Retry, Setback};
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, Lease, LeaseClient, LeaseName, Settings,
@@ -42,7 +40,6 @@ use entering::{at_head, has_room_for_reader, spared, will_wait};
 use local_queue::Place;
 use meter::Acquiring;
 use queued::Queued;
-use readers::Gate;
 use rivalry::Rivalry;
 use step::{Action, Blocker, Event, Leftover, Subscription, WaitState};
 pub(crate) use step::{FIRST_WAIT, Role};
@@ -59,6 +56,8 @@ pub(crate) struct Waiting<'a> {
     /// Runs beside each attempt that the store has called for.
     pub(crate) prefetch: Option<&'a Prefetch>,
     has_several_calls: bool,
+    /// The client's tasks have queued for another name already, and this one needs a place of its own in the store.
+    skips_local_queue: bool,
     admission: Option<Admission>,
     was_admitted: bool,
 }
@@ -81,6 +80,7 @@ impl<'a> Waiting<'a> {
             observer: None,
             prefetch: None,
             has_several_calls: false,
+            skips_local_queue: false,
             admission: None,
             was_admitted: false,
         }
@@ -194,18 +194,17 @@ impl<'a> Waiting<'a> {
         client.refuse(settings)?;
         let (span, is_try) = (events::acquire_span(client.profile().name, name), self.is_try());
         let meter = (role != Role::Internal).then(|| Acquiring::new(client, name, !is_try)).flatten();
-        let (gate, mut rivalry) = (Gate::default(), Rivalry::new(client, name, role));
+        let mut rivalry = Rivalry::new(client, name, role);
         let answer = {
-            let mut run = pin!(self.run(name, settings, role, route, &gate, rivalry.as_mut()));
-            let with_gates = poll_fn(|cx| {
+            let mut run = pin!(self.run(name, settings, role, route, rivalry.as_mut()));
+            let with_gate = poll_fn(|cx| {
                 let polled = run.as_mut().poll(cx);
                 if polled.is_pending() {
-                    gate.drive(cx);
                     route.inspect(|route| route.drive(cx));
                 }
                 polled
             });
-            with_gates.instrument(span).await
+            with_gate.instrument(span).await
         };
         Acquiring::end(meter, || match &answer {
             Ok(TryAcquire::Granted(_)) => "granted",
@@ -214,7 +213,6 @@ impl<'a> Waiting<'a> {
             Ok(TryAcquire::Held(_)) => "timeout",
             Err(_) => "error",
         });
-        gate.open().await;
         if let Some(rivalry) = &mut rivalry {
             rivalry.leave().await;
         }
@@ -274,7 +272,6 @@ impl<'a> Waiting<'a> {
         settings: &Settings,
         role: Role,
         route: Option<&Arc<Route>>,
-        gate: &Gate,
         mut rivalry: Option<&mut Rivalry>,
     ) -> Result<TryAcquire, AcquireError> {
         if role != Role::Internal {
@@ -372,7 +369,7 @@ impl<'a> Waiting<'a> {
             }
             let prefetch = self.prefetch.filter(|_| is_called);
             event = match action {
-                Action::Enter(_) if deadlock.is_some() => {
+                Action::Enter(_) if deadlock.is_some() || self.skips_local_queue => {
                     Event::AtHead { pause: None, has_just_waited: false }
                 }
                 Action::Enter(_) if is_arriving && role == Role::Reader => at_head(client, local),
@@ -405,6 +402,7 @@ impl<'a> Waiting<'a> {
                     Some(Ok(new)) => {
                         let is_blocked = new.is_blocked();
                         queued.waiter = Some((pursuit.owner(), new));
+                        rivalry.iter_mut().for_each(|rivalry| rivalry.has_had_turn = false);
                         Event::Subscribed { is_blocked }
                     }
                     Some(Err(failure)) => {
@@ -425,7 +423,7 @@ impl<'a> Waiting<'a> {
                         // Until a refusal says more.
                         seen = Contention::new(None, Some(FIRST_WAIT));
                     }
-                    match rivalry.as_deref().filter(|_| seen.rival.is_some()) {
+                    match rivalry.as_deref_mut().filter(|_| seen.rival.is_some()) {
                         Some(rivalry) => {
                             let woken =
                                 client.by(until, Box::pin(rivalry.await_lock(client, &mut **waiter))).await;
@@ -443,14 +441,14 @@ impl<'a> Waiting<'a> {
                     let Some(rivalry) = &mut rivalry else { unreachable!("a look has found the permits") };
                     // Whoever is ahead in the semaphore's queue may need the lock first.
                     queued.step_out().await;
-                    gate.open().await;
                     match client.by(until, Box::pin(rivalry.await_permits(client, settings))).await {
                         Some(Err(failure)) => failed(error.insert(failure.for_lock(name)).backend()),
                         _ => Event::Done,
                     }
                 }
                 Action::Attempt => {
-                    pursuit.is_internal = role == Role::Internal;
+                    (pursuit.is_internal, pursuit.is_queued) =
+                        (role == Role::Internal, queued.waiter.is_some());
                     let spared = spared(client, route, &place);
                     match self.attempt(&mut pursuit, spared, prefetch, rivalry.as_deref_mut()).await {
                         Ok(TryAcquire::Granted(granted)) => {
@@ -489,10 +487,6 @@ impl<'a> Waiting<'a> {
                             failed(error.insert(failure).backend())
                         }
                     }
-                }
-                Action::BlockReaders => {
-                    gate.close(client, name, settings);
-                    Event::Done
                 }
                 Action::Leave => {
                     queued.step_out().await;
@@ -554,7 +548,7 @@ impl<'a> Waiting<'a> {
                             "other clients kept taking the lock and its permits in turn"
                         }
                         Role::Permit => "other clients took every permit that became free",
-                        _ => "another reader has not finished joining or leaving",
+                        _ => "other readers kept joining or leaving",
                     };
                     return Err(client.contended(name, cause).into());
                 }
@@ -592,8 +586,6 @@ async fn subscribe(
 
 fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>) -> Event {
     let terms = route.and_then(Route::terms);
-    // An emulated reader takes the gate in any case, and a migrating one would be stopped by its own mark.
-    let closes_gate = |route: &Route| !route.is_emulated && has_groups(route);
     let by = match &seen.holder {
         _ if seen.is_nested => return Event::Hopeless,
         _ if terms.is_some_and(crate::Permits::is_oversized) => Blocker::Limit,
@@ -602,7 +594,6 @@ fn refused(seen: &Contention, route: Option<&Route>, waiter: Option<&dyn Waiter>
         _ if terms.is_some() => Blocker::Holder,
         _ if seen.rival.is_some() => Blocker::Permits,
         None => Blocker::Queue,
-        holder if Group::of(holder.as_ref()).is_some() && route.is_none_or(closes_gate) => Blocker::Readers,
         Some(_) => Blocker::Holder,
     };
     let subscription = match waiter {

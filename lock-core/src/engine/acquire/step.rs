@@ -7,7 +7,7 @@
 //!
 //! Attempt ─┬─ granted ─► Grant
 //!          ├─ outdated ► Revise ─► Attempt
-//!          ├─ refused ─► BlockReaders? ─► Subscribe | Wait | Leave ─► Attempt      at the deadline: TimeOut
+//!          ├─ refused ─► Subscribe | Wait | Leave ─► Attempt                       at the deadline: TimeOut
 //!          ├─ permits ─► AwaitPermits ─► Attempt                                   at the deadline: TimeOut
 //!          └─ failed ──► BackOff ─► Attempt                                        otherwise: Fail
 //! ```
@@ -19,16 +19,15 @@
 //!    [recent wait](super::waited) for the name, the client subscribes before its first attempt. Then, and for a
 //!    reader, a queue that reports the name as blocked replaces that attempt. An attempt also follows a subscription that
 //!    has used up the wait, because the name may have become free meanwhile.
-//! 3. **Readers.** A writer that readers refuse takes their [gate](super::readers), so that no more of them join.
-//! 4. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
-//! 5. **Failures** are retried by [the common rule](Retry), until the deadline or the outage limit. Denials count as an outage
+//! 3. **A stuck entry.** If a free name keeps refusing the first waiter, that waiter leaves the queue and rejoins.
+//! 4. **Failures** are retried by [the common rule](Retry), until the deadline or the outage limit. Denials count as an outage
 //!    once the caller has had to wait. A grant that arrives over or nearly over is retried too, a few times. The deadline limits
 //!    the wait for other holders: a try, and a wait whose owner may have been granted the name, repeat a failed request within the
 //!    operation timeout. Otherwise rivals would skip their work for a grant that nobody uses. A recovery delay is waited out until
 //!    the deadline, outside the store's queue.
-//! 6. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
-//! 7. **Other clients' steps** and lost races are no reason for a refusal, so they are waited out also after the deadline.
-//! 8. **Permits.** A lock that [permits of its name](super::rivalry) refuse waits in their queue, and not in its own.
+//! 5. **Limits.** A caller whose permits exceed a lowered limit waits outside both queues.
+//! 6. **Other clients' steps** and lost races are no reason for a refusal, so they are waited out also after the deadline.
+//! 7. **Permits.** A lock that [permits of its name](super::rivalry) refuse waits in their queue, and not in its own.
 //!
 //! One state can serve several acquires in turn, and the requests between them. They share the deadline and the backoff.
 
@@ -68,8 +67,6 @@ pub(crate) enum Role {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Blocker {
     Holder,
-    /// A group that the caller has to outlast, so that no more readers should join it.
-    Readers,
     /// The name has no holder.
     Queue,
     /// Other clients are between two of their steps.
@@ -153,8 +150,6 @@ pub(super) enum Action {
     /// Wait for a notification, at most until this time.
     Wait(BootTime),
     Attempt,
-    /// Take the readers' gate in the background, unless it is taken.
-    BlockReaders,
     /// Leave the store's queue.
     Leave,
     /// Leave the store's queue, and wait until the name's permits are free, at most until this time.
@@ -219,7 +214,7 @@ struct Progress {
     role: Role,
     has_just_waited: bool,
     was_refused: bool,
-    /// The next acquire must begin with an attempt: only a refusal closes the readers' gate, or corrects a limit.
+    /// The next acquire must begin with an attempt: only a refusal shows the name's permits, or corrects a limit.
     needs_refusal: bool,
     /// It has to enter the local queue before it subscribes.
     is_outside: bool,
@@ -382,7 +377,6 @@ impl WaitState {
                 self.answered(now);
                 Action::Attempt
             }
-            (Action::BlockReaders, Event::Done) => self.after_refusal(now),
             (_, Event::Granted) => self.granted(now),
             (_, Event::Failed { setback, since }) => self.failed(setback, since, now),
             (_, Event::Subscribed { .. } | Event::Done) => Action::Attempt,
@@ -417,8 +411,6 @@ impl WaitState {
         (acquire.was_refused, acquire.subscription, acquire.lag) = (true, subscription, None);
         let is_stuck = by == Blocker::Queue && subscription == Subscription::First;
         acquire.refused_turns = if is_stuck { acquire.refused_turns + 1 } else { 0 };
-        let blocks_readers = by == Blocker::Readers && acquire.role != Role::Internal;
-        acquire.needs_refusal |= blocks_readers;
         acquire.hindered = acquire.hindered.filter(|_| by == Blocker::Others);
         match by {
             Blocker::Others => match self.hindered_for(now) {
@@ -438,7 +430,6 @@ impl WaitState {
                 self.acquire.needs_refusal = true;
                 Action::AwaitPermits(self.deadline())
             }
-            _ if blocks_readers => Action::BlockReaders,
             _ => self.after_refusal(now),
         }
     }
@@ -521,8 +512,7 @@ impl WaitState {
 #[cfg(all(test, not(shuttle)))]
 mod tests {
     use super::Action::{
-        Attempt, BackOff, BlockReaders, Enter, Fail, GiveUp, Grant, Leave, Revise, StepAside, Subscribe,
-        TimeOut, Yield,
+        Attempt, BackOff, Enter, Fail, GiveUp, Grant, Leave, Revise, StepAside, Subscribe, TimeOut, Yield,
     };
     use super::Event::{
         AtHead, Done, Failed, Granted, Hopeless, Late, Outdated, Passed, Start, Subscribed, Woken,
@@ -575,7 +565,7 @@ mod tests {
 
     #[test]
     fn a_try_ends_at_the_first_refusal() {
-        let steps = [(1_000, refused(Blocker::Readers, Subscription::None), TimeOut)];
+        let steps = [(1_000, refused(Blocker::Holder, Subscription::None), TimeOut)];
         expect(&mut trying(Role::Lock, None), &steps);
     }
 
@@ -664,19 +654,6 @@ mod tests {
         {
             expect(&mut attempting(Role::Lock, None), &[&start, rest].concat());
         }
-    }
-
-    #[test]
-    fn an_internal_lease_blocks_no_readers() {
-        let by_readers = refused(Blocker::Readers, Subscription::None);
-        let steps = [
-            (1, by_readers, BlockReaders),
-            (1, Done, Subscribe(at(11_000))),
-            (2, Subscribed { is_blocked: true }, Attempt),
-            (3, Granted, Grant { lag: None, waited_until: None }),
-        ];
-        expect(&mut attempting(Role::Lock, None), &steps);
-        expect(&mut attempting(Role::Internal, None), &[(1, by_readers, Subscribe(at(11_000)))]);
     }
 
     #[test]

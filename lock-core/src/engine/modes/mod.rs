@@ -1,8 +1,8 @@
 //! How a reader or a holder of permits reaches the store.
 //!
 //! The engine states the mode in its request, and waits as for any lock. A store that implements the mode gets that request as
-//! it is. For any other store an [`Adapter`] fulfils the same contract with exclusive leases: [`readers`] with a group, and
-//! [`permits`] with a lease per permit. Their order is weaker, because such a store's queue does not know what a waiter wants.
+//! it is. On a store that does not grant [`permits`], an [`Adapter`] fulfils the same contract with a lease per permit. Their
+//! order is weaker, because such a store's queue does not know what a waiter wants.
 
 mod bundle;
 mod permits;
@@ -19,12 +19,12 @@ use async_trait::async_trait;
 
 use super::acquire::Role;
 use crate::{
-    AcquireRequest, Attempt, BackendError, Claim, Contention, Declared, Facets, Grant, Inspection,
-    LeaseBackend, LeaseClient, LeaseName, Mode, Permits, Profile, ReleaseRequest, Released, RenewAnswer,
-    Renewal, Semaphore, Settings, Waiter,
+    AcquireRequest, Attempt, BackendError, Claim, Contention, Facets, Grant, Inspection, LeaseBackend,
+    LeaseClient, LeaseName, Mode, Permits, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
+    Semaphore, Settings, Waiter,
 };
 
-/// The longest wait between two attempts. No store announces a new limit, or that a released client's readers can be joined.
+/// The longest wait between two attempts. No store announces a new limit.
 pub(crate) const REFRESH: Duration = Duration::from_secs(2);
 
 /// What one acquisition does in place of the store's `acquire`, `release` and `waiter`.
@@ -36,9 +36,6 @@ trait Adapter: Send + Sync {
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError>;
 
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError>;
-
-    /// The backend that renews and releases `grant`, if that consists of several leases.
-    fn keeper(&self, request: &Claim, grant: &Grant) -> Option<Arc<dyn LeaseBackend>>;
 
     /// Its place in the queue of a gate, if it has one.
     fn place(&self) -> Option<&turn::Place> {
@@ -72,18 +69,11 @@ pub(crate) struct Route {
 }
 
 impl Route {
-    /// A reader, which `converts` an exclusive grant or else waits for its turn. One that `may_wait` takes any entry of an
-    /// emulating store's queue for a writer's.
-    pub(crate) fn reader(
-        client: &LeaseClient,
-        names: crate::kit::names::Names,
-        settings: &Settings,
-        converts: Option<Claim>,
-        may_wait: bool,
-    ) -> Self {
-        let (local, is_emulated) = (names.name().clone(), client.profile().shared == Declared::No);
-        let adapter = Box::new(readers::ReadLock::new(client, names, settings, converts, may_wait));
-        Route { client: client.clone(), adapter, semaphore: None, local, is_emulated, deadlock: None }
+    /// A reader, which `converts` an exclusive grant or else waits for its turn.
+    pub(crate) fn reader(client: &LeaseClient, name: &LeaseName, converts: Option<Claim>) -> Self {
+        let adapter = Box::new(readers::ReadLock { store: Arc::clone(client.backend()), converts });
+        let (client, local) = (client.clone(), name.clone());
+        Route { client, adapter, semaphore: None, local, is_emulated: false, deadlock: None }
     }
 
     /// A caller of `semaphore` that gave `limit`.
@@ -112,7 +102,7 @@ impl Route {
 
     /// Whether an attempt can take several calls of the store. One for permits does if it has to read or store the limit.
     pub(crate) fn has_several_calls(&self) -> bool {
-        self.is_emulated || self.semaphore.is_some()
+        self.semaphore.is_some()
     }
 
     /// Puts the mode into a request. `spared` tasks of this client wait for permits outside the store's queue.
@@ -141,9 +131,10 @@ impl Route {
         self.adapter.place().inspect(|place| place.drive(cx));
     }
 
-    /// The client that keeps the grant of `request`.
-    pub(crate) fn keeper(&self, request: &Claim, grant: &Grant) -> Option<LeaseClient> {
-        self.adapter.keeper(request, grant).map(|keeper| self.client.over(keeper))
+    /// The client that renews and releases `grant`, if that consists of several leases.
+    pub(crate) fn keeper(&self, grant: &Grant) -> Option<LeaseClient> {
+        let bundle = || Arc::new(bundle::Bundle::new(&self.client, grant.further.clone()));
+        (!grant.further.is_empty()).then(|| self.client.over(bundle()))
     }
 }
 

@@ -13,17 +13,17 @@ use async_trait::async_trait;
 use futures_util::FutureExt;
 use futures_util::future::{join, try_join};
 
-use super::bundle::{Bundle, acquire_all, release_all};
+use super::bundle::{acquire_all, release_all};
 use super::preview::Preview;
 use super::turn::{Place, Turn};
 use super::{Adapter, REFRESH, Refreshing};
-use crate::engine::acquire::{FIRST_WAIT, readers};
+use crate::engine::acquire::FIRST_WAIT;
 use crate::kit::watch::{Watch, inspect_many};
 use crate::types::sync::MutexExt;
 use crate::{
-    AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, Grant, Inspection,
-    LeaseBackend, LeaseClient, LeaseName, Mode, OwnerId, Permits, PollWaiter, ReleaseRequest, Released,
-    Semaphore, Settings, Token, Waiter,
+    AcquireRequest, Attempt, BackendError, BootTime, Claim, Contention, Effect, HolderInfo, Inspection,
+    LeaseClient, LeaseName, Mode, OwnerId, Permits, PollWaiter, ReleaseRequest, Released, Semaphore,
+    Settings, Token, Waiter,
 };
 
 /// How often one attempt chooses permits, if other callers are faster.
@@ -42,10 +42,6 @@ fn outdated() -> Attempt {
     Attempt::Held(Contention { is_outdated: true, ..Contention::default() })
 }
 
-fn bundle_of(client: &LeaseClient, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
-    (!grant.further.is_empty()).then(|| Arc::new(Bundle::new(client, grant.further.clone())) as _)
-}
-
 impl LeaseClient {
     /// The most permits that one waiter of the semaphore `name` needs; zero if nobody waits. A store that does not grant
     /// permits shows only the first waiter. Public for the conformance suite, and because 0.1.3 has it.
@@ -53,7 +49,7 @@ impl LeaseClient {
     pub async fn permits_needed_first(&self, name: &LeaseName) -> Result<u32, BackendError> {
         let Some(queue) = Semaphore::named(name).map(|semaphore| semaphore.queue()) else { return Ok(0) };
         if !self.backend().facets().grants_permits {
-            return Ok(waiters(&self.inspect(&queue).await?).next().map_or(0, Mode::permits_needed));
+            return Ok(waiters(&self.inspect(&queue).await?, 0).next().map_or(0, Mode::permits_needed));
         }
         // Without capacity it is refused, and a refusal writes nothing.
         // A store gives up on an attempt after its TTL, so the shortest one would fail on a slow link.
@@ -68,8 +64,8 @@ impl LeaseClient {
 }
 
 /// The modes of a semaphore's waiters, as far as an inspection of its queue shows them.
-fn waiters(queue: &Inspection) -> impl Iterator<Item = Mode> + Clone + use<> {
-    let first = queue.holder().map(|first| Semaphore::first_waiter(&first.info));
+fn waiters(queue: &Inspection, capacity: u32) -> impl Iterator<Item = Mode> + Clone + use<> {
+    let first = queue.holder().map(|first| Semaphore::first_waiter(&first.info, capacity));
     first.into_iter().chain(std::iter::repeat_n(Mode::Exclusive, queue.waiting.unwrap_or(0) as usize))
 }
 
@@ -116,10 +112,6 @@ impl Adapter for Native {
     async fn waiter(&self, request: &AcquireRequest) -> Result<Box<dyn Waiter>, BackendError> {
         Ok(Box::new(Refreshing(self.client.backend().waiter(request).await?)))
     }
-
-    fn keeper(&self, _: &Claim, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
-        bundle_of(&self.client, grant)
-    }
 }
 
 pub(super) struct Emulated {
@@ -161,7 +153,8 @@ impl Emulated {
         settings: &Settings,
         prefers_first: bool,
     ) -> Self {
-        let (of_gate, place, state) = (readers::internal(client, settings), Place::default(), Arc::default());
+        let (of_gate, place, state) =
+            (settings.of_internal_lease(client.profile()), Place::default(), Arc::default());
         Emulated { client: client.clone(), semaphore, of_gate, prefers_first, place, state }
     }
 
@@ -242,7 +235,7 @@ impl Emulated {
         if !is_current {
             return Ok(outdated());
         }
-        let before: Vec<Mode> = queue.iter().flat_map(waiters).collect();
+        let before: Vec<Mode> = queue.iter().flat_map(|queue| waiters(queue, permits.capacity)).collect();
         let largest_ahead = before.first().map_or(0, |first| first.permits_needed());
         if let Some(seen) = waiting.filter(|_| is_queued || !before.is_empty()) {
             return Ok(Attempt::Held(Contention { is_transient: false, largest_ahead, ..seen }));
@@ -328,7 +321,10 @@ impl Emulated {
         let claims: Vec<_> = chosen.iter().map(claim).collect();
         self.state.locked().asked.insert(request.owner, claims.clone());
         let (context, written_by) = (self.client.0.watchdog.context(), self.state.locked().written_by);
-        let acquiring = acquire_all(&**self.client.backend(), &context, &claims, request);
+        // The limit is checked only after the grant. Meanwhile the permit must not make another limit look in use.
+        let holder_info = request.holder_info.with_note(HolderInfo::LIMIT_KEY, permits.capacity.to_string());
+        let noted = AcquireRequest { holder_info, ..request.clone() };
+        let acquiring = acquire_all(&**self.client.backend(), &context, &claims, &noted);
         let (acquired, confirmed) = join(acquiring, self.confirmed_grant(request, &claims)).await;
         let refusal = match acquired? {
             Ok(mut grant) => {
@@ -380,7 +376,9 @@ impl Adapter for Emulated {
     }
 
     async fn release(&self, request: &ReleaseRequest) -> Result<Released, BackendError> {
-        let claims = self.state.locked().asked.get(&request.claim.owner).cloned().unwrap_or_default();
+        let mut claims = self.state.locked().asked.get(&request.claim.owner).cloned().unwrap_or_default();
+        // A store that grants permits to other clients wakes their waiters by this hint.
+        claims.iter_mut().for_each(|claim| claim.mode = request.claim.mode);
         release_all(&**self.client.backend(), &self.client.0.watchdog.context(), &claims, request).await
     }
 
@@ -404,10 +402,6 @@ impl Adapter for Emulated {
             state: Arc::clone(&self.state),
             backoff: PollWaiter::new(self.client.0.watchdog.context()),
         }))
-    }
-
-    fn keeper(&self, _: &Claim, grant: &Grant) -> Option<Arc<dyn LeaseBackend>> {
-        bundle_of(&self.client, grant)
     }
 
     fn place(&self) -> Option<&Place> {
@@ -458,7 +452,8 @@ impl Waiter for GateWaiter {
             },
         };
         let mut state = self.state.locked();
-        (state.watch, state.released) = (Some((span, watch)), released);
+        // The next attempt has to read through the watch, which arms it.
+        (state.watch, state.released, state.preview) = (Some((span, watch)), released, None);
     }
 
     async fn leave(&mut self) {

@@ -13,7 +13,7 @@ use super::period_clock::OwnClock;
 use crate::engine::clean_up::position::Position;
 use crate::kit::fence::high_water_mark;
 use crate::kit::kinds::{RecordKind, Removal};
-use crate::kit::readers::forget_if_ended;
+use crate::kit::reader_records::forget_if_ended;
 use crate::{BackendError, Effect, ErrorKind, LeaseClient, LeaseName, Token};
 
 const OP: &str = "collect";
@@ -154,14 +154,14 @@ impl LeaseClient {
         let Some(kind) = RecordKind::of(&record) else { return Ok(0) };
         let Some(name) = RecordKind::lock_of(&record, kind.removal()) else { return Ok(0) };
         let (store, keeps_limits) = (&**self.backend(), &collection.keeps_limits);
-        if !collection.age.is_zero() && matches!(kind.removal(), Removal::WithGroup | Removal::WhenIdle) {
+        if !collection.age.is_zero() && matches!(kind.removal(), Removal::WithReaders | Removal::WhenIdle) {
             let mark = high_water_mark(self.values_for("garbage collection")?, &record);
             if collection.spares(self, self.bounded(OP, Effect::Unknown, mark).await?) {
                 return Ok(0);
             }
         }
         let removed = match kind.removal() {
-            Removal::WithGroup => {
+            Removal::WithReaders => {
                 forget_if_ended(store, store, &record).await.map(u64::from).map_err(Error::from)
             }
             Removal::WhenIdle if keeps_limits.load(Ordering::Relaxed) => Ok(0),

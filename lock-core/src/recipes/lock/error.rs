@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use super::{Lock, Schedule};
-use crate::kit::readers::Group;
 use crate::{
     AcquireError, BackendError, Contention, HolderInfoError, LeaseName, LeaseOver, NameError, RenewError,
     RevokeError, RuleError, RunError, SettingsError, Stale, StepError, TokenError, WatchdogError,
@@ -200,7 +199,7 @@ impl Contention {
     /// Public for the CLI.
     #[doc(hidden)]
     pub fn limit_or_waiter(&self) -> Option<String> {
-        let is_read = |holder| Group::of(Some(holder)).is_some() || holder.is_shared;
+        let is_read = |holder: &crate::HolderView| holder.is_shared;
         Some(match (self.limit, &self.holder) {
             _ if self.is_sealed => return None,
             _ if self.rival.is_some() && !self.is_reserved_for_waiter => return None,

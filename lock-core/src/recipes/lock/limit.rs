@@ -17,12 +17,13 @@ use std::time::Duration;
 use futures_util::future::try_join;
 
 use super::{Error, InvalidLock, Lock, names_of};
-use crate::engine::acquire::{FIRST_WAIT, Waiting, readers};
+use crate::engine::acquire::{FIRST_WAIT, Waiting};
 use crate::kit::call_context::end_attempt;
 use crate::kit::limit::{Caller, Limit, Reset};
 use crate::{
     AcquireError, BackendError, BootTime, Contention, Effect, ErrorKind, Fenced, FencedStore, FencedValue,
-    HoldMode, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Semaphore, Settings, TryAcquire, Waiter,
+    HoldMode, HolderInfo, HolderView, Inspection, Lease, LeaseClient, LeaseName, PollWaiter, Semaphore,
+    Settings, TryAcquire, Waiter,
 };
 
 const CURRENT: &str = Semaphore::LIMIT_KEY;
@@ -137,7 +138,7 @@ impl LimitRecord {
             return Ok(());
         };
         // The permit may have been granted under a limit that was stored meanwhile.
-        if self.is_free(found, 0).await? || self.read().await? != Some(found) {
+        if !self.is_held_under(found).await? || self.read().await? != Some(found) {
             return Ok(());
         }
         Err(self.mismatch(caller, found))
@@ -151,7 +152,7 @@ impl LimitRecord {
         }
     }
 
-    /// Waits while only the queue keeps the limit in use: its waiters may have joined under an earlier limit, and not have seen
+    /// Waits while only the queue or an outdated attempt keeps the limit in use: waiters may have joined under an earlier limit, and not have seen
     /// this one yet, and then need the guard to change it. Returns whether `caller` should try again.
     async fn outwait_queue(&self, caller: Caller, until: BootTime) -> Result<bool, BackendError> {
         let mut backoff = PollWaiter::new(self.client.0.watchdog.context());
@@ -160,7 +161,7 @@ impl LimitRecord {
             let Some(found) = self.read().await?.filter(|found| !found.admits(caller)) else {
                 return Ok(true);
             };
-            if !self.is_free(found, 0).await? {
+            if self.is_held_under(found).await? {
                 // A waiter may have stored the caller's limit first.
                 return Ok(self.read().await? != Some(found));
             }
@@ -182,7 +183,7 @@ impl LimitRecord {
     }
 
     fn guard_settings(&self) -> Settings {
-        readers::internal(&self.client, &Settings::new().ttl(self.client.profile().ttl_max))
+        Settings::new().ttl(self.client.profile().ttl_max).of_internal_lease(self.client.profile())
     }
 
     /// The end of a wait for the guard. It outlasts a dead client's guard, and a series of other changes.
@@ -314,6 +315,23 @@ impl LimitRecord {
             }
         }
         self.is_free(limit, 0).await
+    }
+
+    /// Whether permits are taken, and not by an attempt that has assumed another limit and will give them back.
+    async fn is_held_under(&self, limit: Limit) -> Result<bool, BackendError> {
+        let permits = self.client.inspect_many(&self.semaphore.permits(limit.span())).await?;
+        let holders = || permits.iter().filter_map(Inspection::holder);
+        let is_outdated = |it: &&HolderView| {
+            it.info
+                .meta()
+                .any(|(key, assumed)| key == HolderInfo::LIMIT_KEY && assumed.parse() != Ok(limit.capacity()))
+        };
+        let outdated: Vec<&str> = holders().filter(is_outdated).map(|it| it.fingerprint.as_str()).collect();
+        let leaves = |it: &HolderView| {
+            let first = it.info.meta().find(|(key, _)| *key == HolderInfo::BUNDLE_KEY);
+            outdated.contains(&first.map_or(it.fingerprint.as_str(), |(_, first)| first))
+        };
+        Ok(permits.iter().any(|permit| permit.is_taken() && !permit.holder().is_some_and(leaves)))
     }
 
     /// Whether all permits from index `first` on are free.

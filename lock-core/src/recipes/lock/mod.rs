@@ -105,10 +105,7 @@ impl Lock {
     /// Readers that overlap have the same token, which is above the previous writer's and below the next one's. `min_hold` is
     /// not supported.
     ///
-    /// The store needs [`Profile::shared`](crate::Profile::shared), or
-    /// [`Profile::joint_renewal`](crate::Profile::joint_renewal) and fenced values. With the latter, and beside readers of an
-    /// earlier release, a reader that joins readers with a shorter TTL gets [that TTL](Lease::ttl), and cannot
-    /// [change it](Lease::set_ttl).
+    /// The store needs [`Profile::shared`](crate::Profile::shared).
     pub fn shared(mut self) -> Self {
         self.is_shared = true;
         self

@@ -3,11 +3,9 @@
 use super::{Error, InvalidLock, names_of};
 use crate::engine::acquire::Waiting;
 use crate::engine::modes::Route;
-use crate::kit::names::Names;
-use crate::kit::readers::forget_ended_groups;
 use crate::{
-    BackendError, Declared, EndReason, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause,
-    Settings, TryAcquire,
+    Declared, EndReason, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Settings,
+    TryAcquire,
 };
 
 pub(super) async fn acquire(
@@ -15,28 +13,26 @@ pub(super) async fn acquire(
     name: &LeaseName,
     settings: &Settings,
 ) -> Result<Lease, Error> {
-    let (client, names) = (waiting.client, check(waiting.client, name, settings)?);
+    check(waiting.client, name, settings)?;
     let is_nested = !waiting.enclosing(|cell| cell.name == *name).await.is_empty();
-    let mut route = Route::reader(client, names, settings, None, !waiting.is_try() && !is_nested);
+    let mut route = Route::reader(waiting.client, name, None);
     if is_nested {
-        // It is behind a writer or needs a new group, and both wait for the outer reader.
+        // It is behind a writer, which waits for the outer reader.
         route.deadlock = Some(Box::new(|seen| !seen.is_sealed));
     }
     Ok(waiting.through(route, name, settings).await?)
 }
 
 /// Rejects a shared lock that the store cannot carry, before any request.
-pub(super) fn check(client: &LeaseClient, name: &LeaseName, settings: &Settings) -> Result<Names, Error> {
-    let (names, is_native) = (names_of(name)?, client.profile().shared == Declared::Yes);
-    let message = if !is_native && client.profile().joint_renewal == Declared::No {
+pub(super) fn check(client: &LeaseClient, name: &LeaseName, settings: &Settings) -> Result<(), Error> {
+    // A reader's lease and notes have names that derive from this one.
+    names_of(name)?;
+    let message = if client.profile().shared == Declared::No {
         "shared locks are not supported by this store, by PostgreSQL's advisory mode, by a quorum, or by a migration that involves one of these; nothing was written. Take the lock exclusively, or use another store"
     } else if !settings.min_hold.is_zero() {
         "a shared lock cannot have a min_hold; nothing was written"
-    } else if is_native {
-        return Ok(names);
     } else {
-        client.values_for("a shared lock")?;
-        return Ok(names);
+        return Ok(());
     };
     Err(client.unsupported("acquire", message).into())
 }
@@ -63,7 +59,7 @@ impl Lease {
             return Err(InvalidLock::NotExclusive.into());
         }
         let mut settings = Settings { ttl: self.ttl(), max_hold: None, ..self.settings.clone() };
-        let names = check(&client, &name, &settings)?;
+        check(&client, &name, &settings)?;
         if client.backend().facets().convert.is_none() {
             let message = "this store cannot downgrade a lock; it is still held exclusively. Release it, and take a shared lock";
             return Err(client.unsupported("downgrade", message).with_name(&name).into());
@@ -76,7 +72,7 @@ impl Lease {
             settings.max_hold = Some(end.since(client.now()));
         }
         client.refuse(&settings)?;
-        let route = Route::reader(&client, names, &settings, Some(self.cell.claim()), false);
+        let route = Route::reader(&client, &name, Some(self.cell.claim()));
         // First, because the reader's clean-up after an unknown outcome frees the name.
         let ending = self.end_for_successor();
         let TryAcquire::Granted(lease) = Waiting::convert(&client, route, &name, &settings).await? else {
@@ -85,20 +81,5 @@ impl Lease {
         ending.confirm();
         *self = lease;
         Ok(())
-    }
-}
-
-impl LeaseClient {
-    /// Removes the fenced values that [readers](super::Lock::shared) have left for names that are free, and returns their
-    /// number. [`LeaseClient::collect_garbage`] does this too. It
-    /// removes nothing on a store without [`forget_fenced`](crate::LeaseAdmin::forget_fenced).
-    ///
-    /// # Errors
-    /// The store's error. A retry removes the rest.
-    ///
-    /// # Cancel safety
-    /// If the future is dropped, some values may be gone. No lease is touched.
-    pub async fn forget_readers(&self) -> Result<u64, BackendError> {
-        forget_ended_groups(&**self.backend()).await
     }
 }

@@ -95,8 +95,10 @@ impl LeaseClient {
     pub fn untold_revoke(&self, request: RevokeRequest) -> PendingRevoke {
         let view = HolderView::new(&OwnerId::from_bytes([0; 16]), request.token);
         // Only the token is known, so this stands for all who have it.
-        let holder =
-            Holder { is_group: true, ..Holder::new(&request.name, &view, HoldMode::Exclusive, None) };
+        let holder = Holder {
+            is_any_with_token: true,
+            ..Holder::new(&request.name, &view, HoldMode::Exclusive, None)
+        };
         self.revocation(vec![holder], request.within, &request.by, &request.reason)
     }
 }
@@ -282,9 +284,9 @@ impl PendingRevoke {
         let force =
             Force { client: &self.client, by: &self.by, reason: &self.reason, keep_for, fences: true };
         let mut holders = self.client.follow(&self.holders).await?;
-        // `untold_revoke` could not read the store, which does not know a native reader's `NAME#reader-K`.
+        // `untold_revoke` could not read the store, which does not know a reader's `NAME#reader-K`.
         if let [untold] = &holders[..]
-            && untold.is_group
+            && untold.is_any_with_token
             && matches!(untold.lease.slot_of(), Some((_, HoldMode::Shared)))
         {
             let mut readers = self.client.holders(&untold.lease).await?.holders;

@@ -52,6 +52,7 @@ pub struct MemoryBackend {
     context: BackendContext,
     profile: Profile,
     closed: Arc<AtomicBool>,
+    grants_permits: bool,
 }
 
 #[derive(Default)]
@@ -84,17 +85,28 @@ impl MemoryBackend {
     }
 
     /// Creates an empty store with a custom profile, which rejects whatever that profile does not declare.
-    /// Without [`Profile::shared`] it grants no permits either. For tests.
+    /// For tests.
     #[doc(hidden)]
     pub fn declaring(profile: Profile, context: BackendContext) -> Self {
-        MemoryBackend { store: Arc::default(), context, profile, closed: Arc::default() }
+        MemoryBackend {
+            store: Arc::default(),
+            context,
+            profile,
+            closed: Arc::default(),
+            grants_permits: true,
+        }
+    }
+
+    /// Leaves permits to the client, which takes them one by one, as on most stores.
+    #[must_use]
+    pub fn without_permits(self) -> Self {
+        MemoryBackend { grants_permits: false, ..self }
     }
 
     /// Returns a handle to the same store for another watchdog, to simulate a second process.
     #[must_use]
     pub fn shared_with(&self, context: BackendContext) -> Self {
-        let (store, profile) = (Arc::clone(&self.store), self.profile.clone());
-        MemoryBackend { store, context, profile, closed: Arc::default() }
+        MemoryBackend { context, closed: Arc::default(), ..self.clone() }
     }
 
     /// Deletes the record of a name without notifying the holder or raising the floor, to simulate a restore
@@ -119,7 +131,7 @@ impl MemoryBackend {
 
     /// Rejects what the profile does not declare. Returns the semaphore of a request for permits.
     fn refuse(&self, request: &AcquireRequest) -> Result<Option<Semaphore>, BackendError> {
-        let is_permits = matches!(request.mode, Mode::Permits(_)) && self.profile.shared == Declared::Yes;
+        let is_permits = matches!(request.mode, Mode::Permits(_)) && self.grants_permits;
         match is_permits.then(|| Semaphore::of(&request.name)).flatten() {
             Some(semaphore) => self.profile.refuse_ttl(request.store_ttl).map(|()| Some(semaphore)),
             None => self.profile.refuse(request).map(|()| None),
@@ -248,10 +260,8 @@ impl LeaseBackend for MemoryBackend {
             member: Some(self),
             observe: Some(self),
             waiters: Some(self),
-            convert: [self.profile.joint_renewal, self.profile.shared]
-                .contains(&Declared::Yes)
-                .then_some(self),
-            grants_permits: self.profile.shared == Declared::Yes,
+            convert: (self.profile.shared == Declared::Yes).then_some(self),
+            grants_permits: self.grants_permits,
             checks_rivals: true,
             ..Facets::default()
         }

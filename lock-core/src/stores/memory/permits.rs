@@ -27,8 +27,9 @@ impl Contents {
         names: &[LeaseName],
         now: BootTime,
     ) -> Result<Vec<u32>, Box<Contention>> {
-        let first =
-            self.live(&claim.name, now).map(|gate| (Semaphore::first_waiter(&gate.info), gate.expires));
+        let capacity = if let Mode::Permits(permits) = claim.mode { permits.capacity } else { 0 };
+        let first = self.live(&claim.name, now);
+        let first = first.map(|gate| (Semaphore::first_waiter(&gate.info, capacity), gate.expires));
         let before: Vec<_> = first.into_iter().chain(self.queues.before(claim, now)).collect();
         let permits: Vec<_> = names.iter().map(|name| self.live(name, now)).collect();
         let taken: Vec<bool> = permits.iter().map(Option::is_some).collect();

@@ -1,19 +1,17 @@
 //! Operations for people on a fleet that moves: in the store that counts, or in both.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::try_join;
 
-use super::backend::{MigratingBackend, granted_token, one_view, released, source_token, unmarked};
+use super::backend::{MigratingBackend, granted_token, one_view, released, unmarked};
 use super::decide::{self, Phase, Side};
-use super::groups::{is_read_locked, is_reader_slot};
 use super::record::RESERVED;
-use crate::contract::movable::migrating_reader;
+use super::sharing::is_read_locked;
 use crate::contract::sweep::{Sweep, SweepPage, SweepRequest, SweepScope};
-use crate::kit::readers::forget_groups_ended_in;
+use crate::kit::reader_records::forget_all_ended;
 use crate::stores::sweep::remove_free_names;
 use crate::{
     BackendError, Declared, ErrorKind, ForceRelease, HolderView, Inspection, LeaseAdmin, LeaseName, Page,
@@ -69,15 +67,6 @@ pub(super) async fn names(
     prefix: &str,
     page: &Page,
 ) -> Result<Vec<Inspection>, BackendError> {
-    names_without(admin, prefix, page, |_| false).await
-}
-
-async fn names_without(
-    admin: &dyn LeaseAdmin,
-    prefix: &str,
-    page: &Page,
-    is_left_out: impl Fn(&Inspection) -> bool,
-) -> Result<Vec<Inspection>, BackendError> {
     let limit = page.limit.min(Page::LIMIT_MAX);
     let (mut found, mut next) = (Vec::new(), page.clone());
     while found.len() < limit {
@@ -86,7 +75,7 @@ async fn names_without(
         // stopped there would switch the fleet while somebody still holds a name.
         let Some(last) = piece.last() else { break };
         next.after = Some(last.name.clone());
-        found.extend(piece.into_iter().filter(|i| !i.name.as_str().starts_with(RESERVED) && !is_left_out(i)));
+        found.extend(piece.into_iter().filter(|i| !i.name.as_str().starts_with(RESERVED)));
     }
     found.truncate(limit);
     Ok(found)
@@ -108,31 +97,11 @@ impl Sweep for MigratingBackend {
 impl LeaseAdmin for MigratingBackend {
     async fn list(&self, prefix: &str, page: &Page) -> Result<Vec<Inspection>, BackendError> {
         let phase = self.desk.phase().await?;
-        let has_left_out = AtomicBool::new(false);
-        // The source already shows a reader that locks both stores, and may do so under another name.
-        let is_second_slot = |seen: &Inspection| {
-            let is_marked = |holder: &HolderView| source_token(&holder.info).is_some();
-            let is_second =
-                phase == Phase::Both && is_reader_slot(&seen.name) && seen.holder().is_some_and(is_marked);
-            has_left_out.fetch_or(is_second, Ordering::Relaxed);
-            is_second
-        };
         let listed = async |side| match phase.locks(side) {
-            true if side == Side::Target => {
-                names_without(self.admin(side), prefix, page, is_second_slot).await
-            }
             true => names(self.admin(side), prefix, page).await,
             false => Ok(Vec::new()),
         };
         let (here, there) = try_join(listed(Side::Source), listed(Side::Target)).await?;
-        // The phase may be a second old, and those readers gone from the source.
-        if has_left_out.load(Ordering::Relaxed) && self.has_left_the_source().await? {
-            return Ok(names(self.admin(Side::Target), prefix, page)
-                .await?
-                .into_iter()
-                .map(unmarked)
-                .collect());
-        }
         let mut found: BTreeMap<_, _> =
             here.into_iter().map(|here| (here.name.clone(), unmarked(here))).collect();
         for there in there {
@@ -151,9 +120,7 @@ impl LeaseAdmin for MigratingBackend {
         let (mut phase, mut source, mut forced) = (told.phase, None, None);
         let is_meant = |holder: &HolderView| {
             let is_named = request.fingerprint.as_ref().is_none_or(|one| *one == holder.fingerprint);
-            // The two stores number their slots independently, so two readers can have one slot and token.
-            let is_reader = holder.is_shared || is_reader_slot(&request.name);
-            granted_token(holder) == request.token && (is_named || !is_reader)
+            granted_token(holder) == request.token && (is_named || !holder.is_shared)
         };
         let mut ends_all = request.fingerprint.is_none();
         let mut in_source = request.clone();
@@ -168,9 +135,8 @@ impl LeaseAdmin for MigratingBackend {
                 phase = Phase::Target;
             }
             // A reader of the target alone can be beside others in the source, or outlast them while it keeps their name.
-            let has_readers = is_reader_slot(&here.name)
-                || is_read_locked(&here)
-                || (here.holders.is_empty() && request.fingerprint.is_some());
+            let has_readers =
+                is_read_locked(&here) || (here.holders.is_empty() && request.fingerprint.is_some());
             if told.is_draining() && has_readers && !here.holders.iter().any(is_meant) {
                 (phase, forced) = (Phase::Target, None);
             }
@@ -190,11 +156,7 @@ impl LeaseAdmin for MigratingBackend {
         // The target may have numbered the same holder otherwise.
         let there = self.at(Side::Target).inspect(&request.name).await?;
         let is_same = |holder: &&HolderView| match &forced {
-            // If the target has this reader in a group, the others still need that. It leaves when it sees its loss.
             Some(forced) if forced.is_shared && !ends_all => holder.fingerprint == forced.fingerprint,
-            Some(forced) if !forced.is_shared && migrating_reader(forced).is_some() => {
-                migrating_reader(holder) == migrating_reader(forced)
-            }
             Some(forced) => {
                 holder.fingerprint == forced.fingerprint
                     || [request.token, granted_token(forced)].contains(&granted_token(holder))
@@ -260,7 +222,7 @@ impl LeaseAdmin for MigratingBackend {
         let mut removed = 0;
         for side in self.locked().await? {
             removed += self.admin(side).collect_garbage().await?;
-            removed += match forget_groups_ended_in(self.desk.stores.at(side), self).await {
+            removed += match forget_all_ended(self.desk.stores.at(side), self).await {
                 Err(e) if e.kind() == ErrorKind::PermissionDenied => 0,
                 forgotten => forgotten?,
             };

@@ -11,11 +11,10 @@ use futures_util::future::{Either, join, select};
 
 use super::decide::{self, AcquireStep, Locks, Phase, Seal, Side};
 use super::facets::found_at_connect;
-use super::groups::{is_read_locked, is_reader_slot};
 use super::presence::{Acting, Desk, Stores};
 use super::reader::{FOR_GRANTS, OPTIONAL_WITHIN, Told};
 use super::record::RESERVED;
-use super::sharing::{has_shared_locks, refuse_full_info};
+use super::sharing::{has_shared_locks, is_read_locked, refuse_full_info};
 use super::store::{Connector, Link, SideStore};
 use super::waiter::MigratingWaiter;
 use crate::contract::movable::{TOKEN_KEY, unmarked_holder};
@@ -176,9 +175,7 @@ impl MigratingBackend {
         let is_reader = request.mode == Mode::Shared;
         if is_reader {
             self.refuse_unshared_target(request, acting.phase).await?;
-            self.desk.update(&request.claim(), |held| {
-                (held.mode, held.lock_delay) = (request.mode, request.lock_delay)
-            });
+            self.desk.update(&request.claim(), |held| held.mode = request.mode);
         }
         let is_detached = request.holder_info.is_detached();
         let locking = if is_detached { decide::detached_phase(acting.phase) } else { acting.phase };
@@ -624,11 +621,9 @@ pub(super) fn unmarked(mut target: Inspection) -> Inspection {
 pub(super) fn one_view(mut source: Inspection, target: Inspection) -> Inspection {
     if source.holders.is_empty() {
         source.holders = target.holders.into_iter().map(unmarked_holder).collect();
-    } else if is_reader_slot(&source.name) || is_read_locked(&source) {
+    } else if is_read_locked(&source) {
         // While the source drains, further readers lock the target alone.
-        let is_slot = is_reader_slot(&source.name);
-        let is_alone =
-            |holder: &HolderView| (is_slot || holder.is_shared) && source_token(&holder.info).is_none();
+        let is_alone = |holder: &HolderView| holder.is_shared && source_token(&holder.info).is_none();
         source.holders.extend(target.holders.into_iter().filter(is_alone));
     }
     source.free_in = source.free_in.max(target.free_in);

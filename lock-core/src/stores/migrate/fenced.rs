@@ -17,7 +17,6 @@ use async_trait::async_trait;
 
 use super::backend::{MigratingBackend, refuse_reserved};
 use super::decide::{Phase, Side};
-use super::groups::is_bookkeeping;
 use super::presence::Acting;
 use crate::kit::fence::FencedWrite;
 use crate::{
@@ -52,10 +51,7 @@ impl MigratingBackend {
         token: Token,
         write: FencedWrite<'_>,
     ) -> Result<Fenced, BackendError> {
-        // Forcing out the last reader closes its group.
-        if !is_bookkeeping(name) {
-            refuse_reserved(name)?;
-        }
+        refuse_reserved(name)?;
         let mut acting = self.writing().await?;
         let mut has_written = false;
         if acting.phase.locks(Side::Source) {

@@ -98,8 +98,6 @@ pub(super) struct Held {
     pub(super) until: BootTime,
     pub(super) info: HolderInfo,
     pub(super) mode: Mode,
-    /// A reader's lock delay, which decides whether it can join a group.
-    pub(super) lock_delay: Duration,
     /// A reader's last attempt to lock the target too, which can outlast a renewal.
     pub(super) joining: Option<Shared<BoxFuture<'static, Option<Grant>>>>,
     /// Its release has begun, and may have reached only the target so far.
@@ -197,7 +195,6 @@ impl State {
             until,
             info: info.clone(),
             mode: Mode::Exclusive,
-            lock_delay: Duration::ZERO,
             joining: None,
             is_releasing: false,
         };
@@ -409,7 +406,6 @@ impl Desk {
         }
         if let Some(told) = told {
             state.is_final |= told.is_final;
-            self.sharing[Side::Target as usize].set_final(state.is_final);
             // A source that was restored from older data has a way back again, and that needs presences.
             state.lifted = told.lifted.max(state.lifted.filter(|_| told.lifted.is_some()));
         }

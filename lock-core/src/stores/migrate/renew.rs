@@ -151,16 +151,16 @@ impl MigratingBackend {
     async fn carry_all(&self, renewals: &[Renewal], answers: &mut [Answer], acting: Acting) {
         let moved = |renewal: &Renewal, answer: &Answer| {
             let held = self.desk.held(&renewal.claim)?;
-            let Ok(RenewAnswer::Renewed { ttl, .. }) = answer else { return None };
+            let Ok(RenewAnswer::Renewed { .. }) = answer else { return None };
             let carry = decide::carry(held.phase, acting.phase);
             let is_due = carry != Carry::Keep || held.presence != acting.presence;
-            is_due.then_some((held, carry, *ttl))
+            is_due.then_some((held, carry))
         };
         let mut carried = Vec::new();
         for (at, (renewal, answer)) in renewals.iter().zip(answers.iter()).enumerate() {
-            if let Some((held, carry, ttl)) = moved(renewal, answer) {
+            if let Some((held, carry)) = moved(renewal, answer) {
                 let renewal = renewal.clone();
-                carried.push(async move { (at, self.carry(&renewal, ttl, held, carry, acting).await) });
+                carried.push(async move { (at, self.carry(&renewal, held, carry, acting).await) });
             }
         }
         if carried.is_empty() {
@@ -180,9 +180,9 @@ impl MigratingBackend {
         self.desk.retire().await;
     }
 
-    /// Locks `side` for a reader, for at least `ttl`: its holder relies on that long until the next renewal. Joining a group
-    /// takes many round trips, so it runs on the I/O thread. If it outlasts this call, the next one only renews the result.
-    async fn carry_reader(&self, side: Side, ask: AcquireRequest, ttl: Duration) -> Option<Grant> {
+    /// Locks `side` for a reader. Among many readers that can take long, so it runs on the I/O thread. If it outlasts this
+    /// call, the next one only renews the result.
+    async fn carry_reader(&self, side: Side, ask: AcquireRequest) -> Option<Grant> {
         let claim = ask.claim();
         if let Some(earlier) = self.desk.held(&claim)?.joining {
             earlier.await;
@@ -190,12 +190,7 @@ impl MigratingBackend {
         let (this, limit, mut joining) = (self.clone(), ask.store_ttl, None);
         let attempt = async move {
             let Ok(Attempt::Granted(grant)) = this.at(side).acquire(&ask).await else { return None };
-            if grant.ttl >= ttl.min(ask.store_ttl) {
-                return Some(grant);
-            }
-            // The group has a shorter TTL. It must end before this reader can be carried.
-            drop(this.at(side).release(&ReleaseRequest::new(ask.claim(), this.now())).await);
-            None
+            Some(grant)
         };
         let context = &self.desk.stores.context;
         let timers = context.clone();
@@ -209,11 +204,10 @@ impl MigratingBackend {
         joining?.await
     }
 
-    /// Carries one lease a step, which was just renewed for `ttl`; the countdown of a store that was added.
+    /// Carries one lease a step, which was just renewed; the countdown of a store that was added.
     async fn carry(
         &self,
         renewal: &Renewal,
-        ttl: Duration,
         held: Held,
         carry: Carry,
         acting: Acting,
@@ -225,14 +219,14 @@ impl MigratingBackend {
             Carry::Add(side) => {
                 let mut ask = AcquireRequest::new(claim.name.clone(), claim.owner, renewal.store_ttl, now);
                 if !mutant!(ReaderCarriedAsWriter) {
-                    (ask.mode, ask.lock_delay) = (held.mode, held.lock_delay);
+                    ask.mode = held.mode;
                 }
                 ask.holder_info =
                     held.token.map_or_else(|| held.info.clone(), |token| marked(&held.info, token));
                 self.desk.update(claim, |held| held.touch(side, true));
                 // Without a grant, the next renewal tries again.
                 let grant = if ask.mode == Mode::Shared {
-                    self.carry_reader(side, ask, ttl).await?
+                    self.carry_reader(side, ask).await?
                 } else {
                     let Ok(Attempt::Granted(grant)) = self.at(side).acquire(&ask).await else { return None };
                     grant

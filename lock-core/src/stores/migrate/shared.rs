@@ -7,9 +7,8 @@
 
 use super::backend::{MigratingBackend, is_sealed};
 use super::decide::{self, Phase, Side};
-use super::groups::is_read_locked;
 use super::presence::Acting;
-use super::sharing::has_shared_locks;
+use super::sharing::{has_shared_locks, is_read_locked};
 use crate::{
     AcquireRequest, Attempt, BackendError, Contention, ErrorKind, LeaseAdmin, OwnerId, ReleaseRequest,
 };
@@ -41,7 +40,7 @@ impl MigratingBackend {
         acting: Acting,
     ) -> Result<Option<Contention>, BackendError> {
         let source = &self.desk.stores.source;
-        // The seal that it met may be that of its slot. A writer could then still get the name itself.
+        // A writer must not be able to get the name there any more.
         if !self.is_name_sealed(request).await? {
             let seal = acting.lifted.and_then(decide::seal_below);
             let sealing = async { Some(source.raise_floor(None, seal?).await) };

@@ -17,9 +17,7 @@ use super::backend::is_sealed;
 use super::decide::{Phase, Side};
 use super::presence::Desk;
 use crate::types::sync::MutexExt;
-use crate::{
-    AcquireRequest, BackendError, BootTime, Contention, LeaseBackend, LeaseName, Mode, OwnerId, Waiter,
-};
+use crate::{AcquireRequest, BackendError, BootTime, Contention, LeaseBackend, LeaseName, OwnerId, Waiter};
 
 /// A waiter looks again so often: the store that it is subscribed to may have been left.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
@@ -123,9 +121,8 @@ impl Waiter for MigratingWaiter {
         self.lag = None;
         if let Some(said) = self.follow_refusal(seen).await {
             let mut pause = said.remaining.unwrap_or(LOOK_AGAIN);
-            // In the target nothing is left but the store's own waiter. That one does not announce a group to join.
-            let is_reader = self.request.mode == Mode::Shared;
-            if phase != Some(Phase::Target) || self.side() != Some(Side::Target) || is_reader {
+            // In the target nothing is left but the store's own waiter.
+            if phase != Some(Phase::Target) || self.side() != Some(Side::Target) {
                 pause = pause.min(LOOK_AGAIN);
             }
 

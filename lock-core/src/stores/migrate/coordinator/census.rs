@@ -11,9 +11,8 @@ use super::{Migration, MigrationError, PresentClient};
 use crate::migrate::decide::{Phase, Side};
 use crate::stores::migrate::admin::names;
 use crate::stores::migrate::detached::{is_unmigrated_pipeline, original_of};
-use crate::stores::migrate::groups::{is_bookkeeping, is_group};
 use crate::stores::migrate::presence::presence_prefix;
-use crate::stores::migrate::sharing::is_migrating_reader;
+use crate::stores::migrate::sharing::{is_migrating_reader, is_read_locked};
 use crate::{
     AcquireRequest, Attempt, BackendError, Declared, Inspection, LeaseAdmin, LeaseName, OwnerId, Page,
     ReleaseRequest, deadline,
@@ -209,13 +208,10 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Whether a name in the source shows no sign of an unmigrated reader or writer. A migrating reader has other owners in the
-/// target, so it is recognised by its mark: its presence holds the switch back until it has locked the target. A group
-/// is judged by its members' slots.
+/// Whether a name in the source shows no sign of an unmigrated reader or writer. A migrating reader is recognised by its mark:
+/// its presence holds the switch back until it has locked the target.
 fn is_of_migrating_readers(here: &Inspection) -> bool {
-    is_bookkeeping(&here.name)
-        || (!here.holders.is_empty()
-            && here.holders.iter().all(|holder| is_group(holder) || is_migrating_reader(holder)))
+    is_read_locked(here) && here.holders.iter().all(is_migrating_reader)
 }
 
 /// Whether each holder of a name in the source has it in the target too, or it is kept without one in both.

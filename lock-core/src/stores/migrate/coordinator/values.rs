@@ -25,7 +25,6 @@ use crate::kit::fence::high_water_mark;
 use crate::migrate::decide::{Side, Stage};
 use crate::migrate::granted_token;
 use crate::migrate::{Movable, NameStream};
-use crate::stores::migrate::groups::is_bookkeeping;
 use crate::stores::migrate::record::{Change, Part, Place, RESERVED, reserved};
 use crate::{BackendError, ErrorKind, Fenced, FencedStore, LeaseName, OwnerId, RecordKind, Token};
 
@@ -65,13 +64,13 @@ impl Kept {
     }
 }
 
-/// The names whose values move: not those that migrations keep for themselves, nor those of a group of readers. Each
+/// The names whose values move: not those that migrations keep for themselves, nor those of 0.1.6's groups of readers. Each
 /// store has groups of its own, and a copy would close them or hide their members. The clean-up's position stays too.
 pub(super) fn moving(store: &dyn Movable) -> NameStream<'_> {
+    use RecordKind::{CleanUp, ClosedGroup, Readers};
     let stays = |name: &LeaseName| {
         name.as_str().starts_with(RESERVED)
-            || is_bookkeeping(name)
-            || RecordKind::of(name) == Some(RecordKind::CleanUp)
+            || matches!(RecordKind::of(name), Some(Readers | ClosedGroup | CleanUp))
     };
     store.fenced_names().try_filter(move |name| ready(!stays(name))).boxed()
 }
