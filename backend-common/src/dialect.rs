@@ -1,7 +1,7 @@
 //! Translates the URL parameters of other clients into a store's own, by a table that each backend supplies.
 //!
 //! A parameter is honoured, or refused with what to write instead. A table may ignore only tuning that has no bearing on
-//! security or on who excludes whom. Errors never contain a value.
+//! security or on who excludes whom. A setting that is given two different values is refused. Errors never contain a value.
 
 use std::time::Duration;
 
@@ -15,8 +15,6 @@ pub struct Dialect {
     pub params: Params,
     /// How names match the table.
     pub spelling: Spelling,
-    /// What happens when a URL gives one setting under two names.
-    pub conflict: Conflict,
     /// The parameters of other clients.
     pub table: Table,
 }
@@ -34,19 +32,6 @@ pub enum Spelling {
         /// In lower case; empty for none.
         prefix: &'static str,
     },
-}
-
-/// What happens when a URL gives one setting under two names. The stores differ, and URLs in use depend on that.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Conflict {
-    /// Different values under two names are an error.
-    Refused,
-    /// So are different values under one name, except for this parameter.
-    RefusedExcept(&'static str),
-    /// The other client's name overrides the store's own.
-    ForeignWins,
-    /// The later parameter overrides the earlier.
-    LastWins,
 }
 
 /// What a parameter of another client means to a store.
@@ -107,7 +92,7 @@ pub struct Translated {
     pub password: Option<Secret>,
     /// Whether the parameters switch TLS on or off.
     pub tls: Option<bool>,
-    /// The store's own and the custom parameters. Apply them in order: a later one overrides an earlier one.
+    /// The store's own and the custom parameters. Apply them in order, because the defaults of timeouts come first.
     pub params: Vec<Param<String>>,
 }
 
@@ -115,6 +100,14 @@ impl Dialect {
     /// Whether `name` is in the table, and not one of the store's own parameters.
     pub fn is_foreign(&self, name: &str) -> bool {
         !self.params.known().contains(&name) && self.lookup(name).is_some()
+    }
+
+    /// The store's own parameter for which `name` is another client's name.
+    pub fn alias_of(&self, name: &str) -> Option<&'static str> {
+        match self.lookup(name)? {
+            (_, Meaning::Alias(own) | Meaning::Timeout(own, _)) => Some(own),
+            _ => None,
+        }
     }
 
     fn lookup(&self, name: &str) -> Option<(&'static str, Meaning)> {
@@ -145,35 +138,26 @@ impl Dialect {
         let (user, password) = login.unwrap_or_default();
         let user = Some(user).filter(|user| !user.is_empty());
         let mut url = Translated { user, password: password.map(Secret::new), tls: None, params: Vec::new() };
-        let (mut defaults, mut overrides) = (Vec::new(), Vec::new());
+        let mut defaults = Vec::new();
         let params: Vec<(K, V)> = params.into_iter().collect();
         let mut given = Vec::new();
         for (name, value) in params.iter().map(|(name, value)| (name.as_ref(), value.as_ref())) {
             let own = self.params.known().iter().find(|own| **own == name);
             let entry = own.map(|own| (*own, Meaning::Alias(own))).or_else(|| self.lookup(name));
             let (known, meaning) = entry.ok_or_else(|| self.params.unknown(name))?;
-            if let (
-                Meaning::Alias(setting) | Meaning::Timeout(setting, _),
-                Conflict::Refused | Conflict::RefusedExcept(_),
-            ) = (meaning, self.conflict)
-            {
-                let may_repeat = !matches!(self.conflict, Conflict::RefusedExcept(free) if free != setting);
-                let differs = |spelt, was| was != value && !(may_repeat && spelt == name);
-                if given.iter().any(|&(other, spelt, was)| other == setting && differs(spelt, was)) {
-                    let why =
-                        "the store URL gives one setting under two names, with different values: keep one";
-                    return Err(self.params.contradiction(why));
+            if let Meaning::Alias(setting) | Meaning::Timeout(setting, _) = meaning {
+                if given.iter().any(|&(other, was)| other == setting && was != value) {
+                    return Err(self.params.conflict(setting));
                 }
-                given.push((setting, name, value));
+                given.push((setting, value));
             }
             let param = self.apply(meaning, &self.params.param(known, value), &mut url)?;
             match meaning {
                 Meaning::DefaultTimeout(..) => defaults.extend(param),
-                _ if own.is_none() && self.conflict == Conflict::ForeignWins => overrides.extend(param),
                 _ => url.params.extend(param),
             }
         }
-        url.params = defaults.into_iter().chain(url.params).chain(overrides).collect();
+        url.params = defaults.into_iter().chain(url.params).collect();
         Ok(url)
     }
 
@@ -234,9 +218,7 @@ impl Dialect {
     }
 
     fn set_tls(&self, url: &mut Translated, on: bool) -> Result<(), ConfigError> {
-        // Even where one parameter may override another, it never switches TLS off.
-        let may_override = on && matches!(self.conflict, Conflict::ForeignWins | Conflict::LastWins);
-        if url.tls.replace(on) == Some(!on) && !may_override {
+        if url.tls.replace(on) == Some(!on) {
             return Err(self.params.contradiction(TLS_CONFLICT));
         }
         Ok(())
@@ -320,16 +302,15 @@ mod tests {
         (&["*sasl"], Meaning::Refused("no SASL")),
     ];
 
-    fn translate(conflict: Conflict, query: &str) -> Result<Translated, ConfigError> {
+    fn translate(query: &str) -> Result<Translated, ConfigError> {
         let params = Params::new("test", &["tls_ca", "op_timeout"]);
-        let dialect =
-            Dialect { params, spelling: Spelling::Loose { prefix: "test" }, conflict, table: TABLE };
+        let dialect = Dialect { params, spelling: Spelling::Loose { prefix: "test" }, table: TABLE };
         dialect.translate(None, query.split('&').map(|pair| pair.split_once('=').expect("a pair")))
     }
 
     /// The parameter that the backend reads last.
-    fn last(conflict: Conflict, query: &str) -> Option<String> {
-        let param = translate(conflict, query).expect(query).params.pop()?;
+    fn last(query: &str) -> Option<String> {
+        let param = translate(query).expect(query).params.pop()?;
         Some(format!("{}={}", param.name(), param.value()))
     }
 
@@ -348,7 +329,7 @@ mod tests {
             ("read_timeout=-1", None),
             ("op_timeout=9s&read_timeout=1", Some("op_timeout=9s")),
         ] {
-            assert_eq!(last(Conflict::Refused, query).as_deref(), own, "{query}");
+            assert_eq!(last(query).as_deref(), own, "{query}");
         }
         for query in [
             "socketTimeout=5M",
@@ -358,33 +339,29 @@ mod tests {
             "x.SASL.y=1",
             "TLS_CA=a",
         ] {
-            assert!(translate(Conflict::Refused, query).is_err(), "{query}");
+            assert!(translate(query).is_err(), "{query}");
         }
     }
 
     #[test]
-    fn conflicts_follow_the_rule_of_the_store() {
-        let query = "ca_file=foreign&tls_ca=own";
-        assert!(matches!(translate(Conflict::Refused, query), Err(ConfigError::Contradiction { .. })));
-        assert_eq!(last(Conflict::Refused, "ca_file=a&tls_ca=a").as_deref(), Some("tls_ca=a"));
-        let twice = "tls_ca=a&tls_ca=b";
-        assert!(translate(Conflict::RefusedExcept("db"), twice).is_err());
-        for conflict in [Conflict::Refused, Conflict::RefusedExcept("tls_ca")] {
-            assert_eq!(last(conflict, twice).as_deref(), Some("tls_ca=b"));
+    fn two_values_for_one_setting_are_refused() {
+        for query in ["ca_file=hunter2&tls_ca=b", "tls_ca=b&ca_file=hunter2", "tls_ca=hunter2&tls_ca=b"] {
+            let error = translate(query).expect_err(query);
+            assert!(matches!(error, ConfigError::Conflict { setting: "tls_ca", .. }), "{error}");
+            assert!(
+                error.to_string().contains("tls_ca") && !error.to_string().contains("hunter2"),
+                "{error}"
+            );
         }
-        assert_eq!(last(Conflict::ForeignWins, query).as_deref(), Some("tls_ca=foreign"));
-        assert_eq!(last(Conflict::LastWins, query).as_deref(), Some("tls_ca=own"));
+        assert!(translate("op_timeout=1s&socket_timeout=2").is_err());
+        assert_eq!(last("ca_file=a&tls_ca=a").as_deref(), Some("tls_ca=a"));
     }
 
     #[test]
     fn no_parameter_overrides_tls_or_a_password() {
-        for conflict in [Conflict::Refused, Conflict::ForeignWins, Conflict::LastWins] {
-            for query in ["ssl=yes&tls=no", "user=u:hunter2&password=other"] {
-                let error = translate(conflict, query).expect_err(query);
-                assert!(!error.to_string().contains("hunter2"), "{error}");
-            }
-            let tls = translate(conflict, "ssl=no&tls=yes").ok().and_then(|url| url.tls);
-            assert_eq!(tls, (conflict != Conflict::Refused).then_some(true));
+        for query in ["ssl=yes&tls=no", "ssl=no&tls=yes", "user=u:hunter2&password=other"] {
+            let error = translate(query).expect_err(query);
+            assert!(!error.to_string().contains("hunter2"), "{error}");
         }
     }
 }

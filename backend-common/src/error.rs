@@ -40,6 +40,14 @@ pub enum ConfigError {
         /// What is wrong, and what to do.
         why: &'static str,
     },
+    /// One setting with two different values.
+    #[error("the store URL gives {setting} two different values, possibly under two names: keep one")]
+    Conflict {
+        /// The store's name.
+        store: &'static str,
+        /// The store's own name for the setting.
+        setting: &'static str,
+    },
     /// TLS settings for a connection without TLS.
     #[error(
         "TLS parameters were given for a connection without TLS: to use TLS, begin the URL with {scheme}"
@@ -97,6 +105,7 @@ impl ConfigError {
             ConfigError::UnknownParam { store, .. }
             | ConfigError::BadValue { store, .. }
             | ConfigError::Contradiction { store, .. }
+            | ConfigError::Conflict { store, .. }
             | ConfigError::PlainWithTls { store, .. }
             | ConfigError::Place { store, .. }
             | ConfigError::FileTooLarge { store, .. }

@@ -85,6 +85,11 @@ impl Params {
         ConfigError::Contradiction { store: self.store, why }
     }
 
+    /// The URL gives `setting` two different values.
+    pub const fn conflict(&self, setting: &'static str) -> ConfigError {
+        ConfigError::Conflict { store: self.store, setting }
+    }
+
     /// The location is invalid for this kind of store. `why` says what to do.
     pub const fn place(&self, why: &'static str) -> ConfigError {
         ConfigError::Place { store: self.store, why }

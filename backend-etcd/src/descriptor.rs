@@ -19,6 +19,7 @@ pub static DESCRIPTOR: Descriptor = {
     store.shape_advice = "list all hosts first, then the prefix once: write etcd://h1:2379,h2:2379/prefix";
     store.params = EtcdConfig::PARAMS;
     store.accepts_other = EtcdConfig::knows_param;
+    store.alias_of = EtcdConfig::alias_of;
     store.timeouts = Some((EtcdConfig::CONNECT_TIMEOUT, EtcdConfig::OP_TIMEOUT));
     store.diagnoses = crate::examine::DIAGNOSES;
     store

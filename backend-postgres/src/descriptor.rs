@@ -23,6 +23,7 @@ pub static DESCRIPTOR: Descriptor = {
     store.params = PostgresConfig::PARAMS;
     store.explained = EXPLAINED;
     store.accepts_other = |name| PostgresConfig::OTHER_PARAMS.contains(&name);
+    store.alias_of = PostgresConfig::alias_of;
     store.timeouts = Some((PostgresConfig::CONNECT_TIMEOUT, PostgresConfig::OP_TIMEOUT));
     store.init = Some(sql);
     store.diagnoses = crate::examine::DIAGNOSES;

@@ -48,7 +48,8 @@ const EXPLAINED: &[Parameter] = &[
 async fn open(url: UrlParts, context: BackendContext) -> Result<Arc<dyn LeaseBackend>, FactoryError> {
     let (address, db) = address(&url)?;
     let db = match (db, db.parse::<u32>()) {
-        ("", _) => None,
+        // A parameter may replace the database 0, which many URLs name out of habit.
+        ("", _) | (_, Ok(0)) => None,
         (_, Ok(number)) => Some(("db".to_owned(), number.to_string())),
         _ => {
             let advice =

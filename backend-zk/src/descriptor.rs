@@ -20,6 +20,7 @@ pub static DESCRIPTOR: Descriptor = {
     store.params = ZkConfig::PARAMS;
     store.explained = EXPLAINED;
     store.accepts_other = ZkConfig::is_foreign_param;
+    store.alias_of = ZkConfig::alias_of;
     store.timeouts = Some((ZkConfig::CONNECT_TIMEOUT, ZkConfig::OP_TIMEOUT));
     store.diagnoses = crate::examine::DIAGNOSES;
     store

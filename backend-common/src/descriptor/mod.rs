@@ -95,6 +95,8 @@ pub struct Descriptor {
     pub shows_other: fn(&str) -> bool,
     /// Whether this parameter may be given more than once.
     pub may_repeat: fn(&str) -> bool,
+    /// The store's own parameter that another client's parameter sets. The CLI adds no default that would conflict with it.
+    pub alias_of: fn(&str) -> Option<&'static str>,
     /// Parameters that keep the client from discovering other addresses. They are set for a connection through a proxy.
     pub direct_params: &'static [(&'static str, &'static str)],
     /// The defaults of its parameters `connect_timeout` and `op_timeout`, if it has them.
@@ -129,6 +131,7 @@ impl Descriptor {
             accepts_other: |_| false,
             shows_other: |_| false,
             may_repeat: |_| false,
+            alias_of: |_| None,
             direct_params: &[],
             timeouts: None,
             convert: None,

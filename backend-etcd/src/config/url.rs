@@ -1,16 +1,11 @@
 //! Reads a store URL: its own parameters, `etcdctl`'s flags, and the options of the Python and Go clients.
 
-use leasehold_backend_common::dialect::{Conflict, Dialect, Meaning::*, Spelling, Table, Unit};
+use leasehold_backend_common::dialect::{Dialect, Meaning::*, Spelling, Table, Unit};
 use leasehold_backend_common::{ConfigError, Param};
 
 use super::{Endpoint, EtcdConfig, PARAMS, env};
 
-const DIALECT: Dialect = Dialect {
-    params: PARAMS,
-    spelling: Spelling::Loose { prefix: "" },
-    conflict: Conflict::Refused,
-    table: TABLE,
-};
+const DIALECT: Dialect = Dialect { params: PARAMS, spelling: Spelling::Loose { prefix: "" }, table: TABLE };
 
 #[rustfmt::skip]
 const TABLE: Table = &[
@@ -80,6 +75,10 @@ impl EtcdConfig {
         env::fill(&mut config, |name| std::env::var(name).ok())?;
         config.validate()?;
         Ok(config)
+    }
+
+    pub(crate) fn alias_of(name: &str) -> Option<&'static str> {
+        DIALECT.alias_of(name)
     }
 
     /// Whether [`EtcdConfig::from_params`] recognises this parameter: one of [`EtcdConfig::PARAMS`], or another client's.

@@ -3,14 +3,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use leasehold_backend_common::dialect::{self, Conflict, Dialect, Meaning::*, Spelling, Table, Unit};
+use leasehold_backend_common::dialect::{self, Dialect, Meaning::*, Spelling, Table, Unit};
 use leasehold_backend_common::{ConfigError, Param, Secret, boolean, did_you_mean, timeout};
 
 use super::environment::variable;
 use super::{Host, Mode, Namespace, PARAMS, Pooler, PostgresConfig, SchemaMode, SslMode};
 
-const DIALECT: Dialect =
-    Dialect { params: PARAMS, spelling: Spelling::Exact, conflict: Conflict::LastWins, table: TABLE };
+const DIALECT: Dialect = Dialect { params: PARAMS, spelling: Spelling::Exact, table: TABLE };
 
 #[rustfmt::skip]
 const TABLE: Table = &[
@@ -120,6 +119,7 @@ impl PostgresConfig {
         config.stated = params.iter().map(|(name, _)| name.as_ref().to_owned()).collect();
         config.stated.extend(has_port.then(|| "port".to_owned()));
         let mut deferred = Deferred::default();
+        let params = params.iter().map(|(name, value)| (own_name(name.as_ref()), value));
         for param in &DIALECT.translate(None, params)?.params {
             deferred.set(&mut config, param)?;
         }
@@ -131,6 +131,13 @@ impl PostgresConfig {
         }
         config.validate()?;
         Ok(config)
+    }
+
+    pub(crate) fn alias_of(name: &str) -> Option<&'static str> {
+        match name {
+            "connectTimeout" | "loginTimeout" => Some("connect_timeout"),
+            name => DIALECT.alias_of(name),
+        }
     }
 
     fn set(&mut self, param: &Param<String>) -> Result<(), ConfigError> {
@@ -164,9 +171,7 @@ impl PostgresConfig {
                 param.choice(&[("read-write", ()), ("primary", ()), ("any", ())], "read-write or primary")?;
             }
             "sslmode" => self.ssl_mode = Some(ssl_mode(param)?),
-            "sslrootcert" | "tls_ca" => self.set_authority(param.value()),
-            "sslcert" => self.tls.cert = Some(param.value().into()),
-            "sslkey" => self.tls.key = Some(param.value().into()),
+            "tls_ca" => self.set_authority(param.value()),
             _ => self.tls.set(param)?,
         }
         Ok(())
@@ -175,6 +180,16 @@ impl PostgresConfig {
     fn set_authority(&mut self, file: &str) {
         self.system_roots = file == "system";
         self.tls.ca = (!self.system_roots).then(|| file.into());
+    }
+}
+
+/// libpq's names for the TLS files are among the store's own, so the table does not translate them.
+fn own_name(name: &str) -> &str {
+    match name {
+        "sslrootcert" => "tls_ca",
+        "sslcert" => "tls_cert",
+        "sslkey" => "tls_key",
+        name => name,
     }
 }
 
@@ -269,7 +284,13 @@ impl Deferred {
     fn finish(self, config: &mut PostgresConfig) -> Result<(), ConfigError> {
         self.place(config)?;
         config.application_name = config.application_name.take().or(self.fallback_name);
-        config.connect_timeout = self.connect_timeout.unwrap_or(config.connect_timeout);
+        if let Some(foreign) = self.connect_timeout {
+            if foreign != config.connect_timeout && config.stated.iter().any(|name| name == "connect_timeout")
+            {
+                return Err(PARAMS.conflict("connect_timeout"));
+            }
+            config.connect_timeout = foreign;
+        }
         config.op_timeout = config.op_timeout.min(self.socket_timeout.unwrap_or(timeout::MAX));
         if self.requires_tls && matches!(self.ssl, Some(SslMode::Disable | SslMode::Prefer)) {
             return Err(
@@ -459,6 +480,24 @@ mod tests {
             error.contains("true or false, 0 or 1, yes or no") && error.contains("verify-full"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn two_values_for_one_setting_are_refused() {
+        for (query, name) in [
+            ("sslrootcert=a&tls_ca=b", "tls_ca"),
+            ("ssl-cert=a&sslcert=b", "tls_cert"),
+            ("sslmode=require&ssl-mode=disable", "sslmode"),
+            ("connect_timeout=3&loginTimeout=10", "connect_timeout"),
+        ] {
+            let error = parse(query).expect_err(query);
+            assert!(
+                matches!(error, ConfigError::Conflict { setting, .. } if setting == name),
+                "{query}: {error}"
+            );
+        }
+        let agreeing = parse("sslrootcert=a&tls_ca=a&connectTimeout=3&loginTimeout=10&connect_timeout=10");
+        assert_eq!(agreeing.expect("legal").connect_timeout.as_secs(), 10);
     }
 
     #[test]

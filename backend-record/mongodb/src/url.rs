@@ -3,17 +3,12 @@
 use leasehold_backend_common::dialect::Meaning::{
     Alias, Custom, DefaultTimeout, Ignored, Only, Refused, Tls,
 };
-use leasehold_backend_common::dialect::{Conflict, Dialect, Spelling, Table, Unit};
+use leasehold_backend_common::dialect::{Dialect, Spelling, Table, Unit};
 use leasehold_backend_common::{ConfigError, Param, timeout};
 
 use crate::config::{AuthMechanism, MongodbConfig, PARAMS};
 
-const DIALECT: Dialect = Dialect {
-    params: PARAMS,
-    spelling: Spelling::Loose { prefix: "" },
-    conflict: Conflict::Refused,
-    table: TABLE,
-};
+const DIALECT: Dialect = Dialect { params: PARAMS, spelling: Spelling::Loose { prefix: "" }, table: TABLE };
 
 #[rustfmt::skip]
 const TABLE: Table = &[

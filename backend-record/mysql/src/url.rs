@@ -6,18 +6,13 @@ use std::time::Duration;
 use leasehold_backend_common::dialect::Meaning::{
     Alias, Custom, DefaultTimeout, Ignored, Misplaced, Only, Password, Refused, User,
 };
-use leasehold_backend_common::dialect::{Conflict, Dialect, Spelling, Table, Unit, is_seconds_by_size};
+use leasehold_backend_common::dialect::{Dialect, Spelling, Table, Unit, is_seconds_by_size};
 use leasehold_backend_common::{ConfigError, Param, boolean, timeout};
 
 use crate::config::{MysqlConfig, PARAMS, SslMode};
 use crate::schema::Namespace;
 
-const DIALECT: Dialect = Dialect {
-    params: PARAMS,
-    spelling: Spelling::Loose { prefix: "" },
-    conflict: Conflict::Refused,
-    table: TABLE,
-};
+const DIALECT: Dialect = Dialect { params: PARAMS, spelling: Spelling::Loose { prefix: "" }, table: TABLE };
 
 #[rustfmt::skip]
 const TABLE: Table = &[

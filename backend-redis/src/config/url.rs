@@ -1,19 +1,13 @@
 //! Reads a store URL: its own parameters, and those of redis-py and Celery, ioredis, go-redis, Lettuce, redis-rs and
 //! StackExchange.Redis.
 
-use leasehold_backend_common::dialect::{Conflict, Dialect, Meaning::*, Spelling, Table, Unit};
+use leasehold_backend_common::dialect::{Dialect, Meaning::*, Spelling, Table, Unit};
 use leasehold_backend_common::{ConfigError, Param, Secret, boolean, timeout};
 use leasehold_core::LeaseClient;
 
 use super::{Address, NAMESPACE, PARAMS, Protocol, RedisConfig, SCHEMES};
 
-const DIALECT: Dialect = Dialect {
-    params: PARAMS,
-    spelling: Spelling::Loose { prefix: "" },
-    // `db` overrides the number in the path.
-    conflict: Conflict::RefusedExcept("db"),
-    table: TABLE,
-};
+const DIALECT: Dialect = Dialect { params: PARAMS, spelling: Spelling::Loose { prefix: "" }, table: TABLE };
 
 /// The client gives a call up by then, and the server must refuse an acquire that arrives later.
 const OP_TIMEOUT_MAX: std::time::Duration = LeaseClient::OPERATION_TIMEOUT;

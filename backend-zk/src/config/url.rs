@@ -1,16 +1,12 @@
 //! Reads a store URL: its own parameters, and those of other ZooKeeper clients and frameworks.
 
-use leasehold_backend_common::dialect::{self, Conflict, Dialect, Meaning::*, Spelling, Table, Unit};
+use leasehold_backend_common::dialect::{self, Dialect, Meaning::*, Spelling, Table, Unit};
 use leasehold_backend_common::{ConfigError, Param};
 
 use super::{Endpoint, PARAMS, ZkConfig};
 
-const DIALECT: Dialect = Dialect {
-    params: PARAMS,
-    spelling: Spelling::Loose { prefix: "zookeeper" },
-    conflict: Conflict::ForeignWins,
-    table: TABLE,
-};
+const DIALECT: Dialect =
+    Dialect { params: PARAMS, spelling: Spelling::Loose { prefix: "zookeeper" }, table: TABLE };
 
 #[rustfmt::skip]
 const TABLE: Table = &[
@@ -76,16 +72,22 @@ impl ZkConfig {
         config.encrypted = DIALECT.is_encrypted(&url, config.encrypted)?;
         (config.user, config.password) = (url.user, url.password);
         url.params.iter().try_for_each(|param| config.set(param))?;
-        let verifies = |param: &Param<String>| {
-            matches!((param.name(), param.flag()), ("verify_certs", Ok(true)) | ("tls_insecure", Ok(false)))
+        let disagrees = |param: &Param<String>| match (param.name(), param.flag()) {
+            ("verify_certs", Ok(verifies)) => verifies == config.tls.insecure,
+            ("tls_insecure", Ok(insecure)) => insecure != config.tls.insecure,
+            _ => false,
         };
-        if config.tls.insecure && url.params.iter().any(verifies) {
+        if url.params.iter().any(disagrees) {
             return Err(PARAMS.contradiction(
                 "the store URL switches a check of the certificate both on and off: keep one parameter",
             ));
         }
         config.validate()?;
         Ok(config)
+    }
+
+    pub(crate) fn alias_of(name: &str) -> Option<&'static str> {
+        DIALECT.alias_of(name)
     }
 
     /// Whether this is a parameter of another ZooKeeper client that [`ZkConfig::from_params`] honours, or refuses with a remedy.
@@ -176,9 +178,16 @@ mod tests {
     }
 
     #[test]
-    fn the_name_of_another_client_overrides_ours() {
-        let config =
-            parse("zks", "verify_certs=yes&tls_insecure=1&timeout=7&connect_timeout=1s").expect("legal");
-        assert_eq!((config.tls.insecure, config.connect_timeout.as_secs()), (false, 7));
+    fn two_values_for_one_setting_are_refused() {
+        for (query, advice) in [
+            ("verify_certs=yes&tls_insecure=1", "on and off"),
+            ("tls_insecure=1&verify_certs=yes", "on and off"),
+            ("verify_certs=no&tls_insecure=0", "on and off"),
+            ("timeout=7&connect_timeout=1s", "connect_timeout two different values"),
+        ] {
+            let error = parse("zks", query).expect_err(query).to_string();
+            assert!(error.contains(advice), "{query}: {error}");
+        }
+        assert!(parse("zks", "verify_certs=no&tls_insecure=1").expect("they agree").tls.insecure);
     }
 }

@@ -64,7 +64,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("postgres+ssl://u@h/d", "cannot be ignored"),
     ("postgres+asyncpg+tls://u@h/d", "cannot be ignored"),
     ("postgres://u@h/d?sslmode=require&ssl=verify-full", "both on and off"),
-    ("postgres://u@h/d?sslmode=verify-ca&ssl-mode=disable", "both on and off"),
+    ("postgres://u@h/d?sslmode=verify-ca&ssl-mode=disable", "sslmode two different values"),
     ("Host=h;Username=u;SSL={on};SslMode=Disable", "verify-full"),
     ("mysql+srv://u@h/d", "cannot be ignored"),
     ("mysql://u@h/d?ssl_disabled={on}&ssl_verify_cert={on}", "both on and off"),

@@ -142,14 +142,13 @@ impl Store {
     }
 }
 
-/// Sets a parameter, if the store knows it and the URL does not have it.
+/// Sets a parameter, if the store knows it and the URL does not have it under any name.
 fn with_default(url: StoreUrl, key: &str, value: &str) -> StoreUrl {
-    let is_known = url.descriptor().is_some_and(|store| store.params.contains(&key));
-    if is_known && url.params().iter().all(|(name, _)| name != key) {
-        url.with_param(key, value)
-    } else {
-        url
-    }
+    let is_missing = url.descriptor().is_some_and(|store| {
+        let sets_it = |name: &str| name == key || (store.alias_of)(name) == Some(key);
+        store.params.contains(&key) && !url.params().iter().any(|(name, _)| sets_it(name))
+    });
+    if is_missing { url.with_param(key, value) } else { url }
 }
 
 /// The migration URL `url` with other texts for its stores.
@@ -240,4 +239,21 @@ fn encoded(text: &OsStr) -> String {
         }
     }
     out
+}
+
+#[cfg(all(test, feature = "postgres", feature = "zk"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_default_is_added_beside_another_clients_name_for_it() {
+        for (text, is_added) in [
+            ("zk://h?sessionTimeout=7", true),
+            ("zk://h?timeout=7", false),
+            ("postgres://u@h/d?loginTimeout=7", false),
+        ] {
+            let url = with_default(text.parse().expect(text), "connect_timeout", "12s");
+            assert_eq!(url.param("connect_timeout").is_some(), is_added, "{text}");
+        }
+    }
 }
