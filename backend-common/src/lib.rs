@@ -80,6 +80,7 @@ mod params;
 mod pauses;
 #[doc(hidden)]
 pub mod per_runtime;
+pub mod promises;
 #[cfg(feature = "net")]
 #[doc(hidden)]
 pub mod queue_waiter;
@@ -107,6 +108,7 @@ pub mod validate;
 pub use answer::{Does, Errors, one_line};
 pub use contended::Contended;
 pub use error::ConfigError;
+pub use file::read_limited;
 pub use flag::{Flag, Raised};
 #[doc(hidden)]
 pub use pace::Pace;

@@ -135,7 +135,7 @@ impl Params {
     }
 
     fn read_at_most(&self, name: &'static str, path: &Path, bytes_max: u64) -> Result<Vec<u8>, ConfigError> {
-        read_limited(path, bytes_max).map_err(|e| match e.kind() {
+        std::fs::File::open(path).and_then(|file| read_limited(file, bytes_max)).map_err(|e| match e.kind() {
             io::ErrorKind::FileTooLarge => ConfigError::FileTooLarge { store: self.store, name, bytes_max },
             kind => ConfigError::BadFile { store: self.store, name, kind },
         })

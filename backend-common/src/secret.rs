@@ -61,8 +61,11 @@ impl Secret {
     #[must_use]
     pub fn current(&self) -> Self {
         let Some(file) = &self.file else { return self.clone() };
-        let contents =
-            if file.path.is_file() { read_limited(&file.path, PASSWORD_BYTES_MAX).ok() } else { None };
+        let contents = if file.path.is_file() {
+            std::fs::File::open(&file.path).and_then(|open| read_limited(open, PASSWORD_BYTES_MAX)).ok()
+        } else {
+            None
+        };
         let mut rotated = file.rotated();
         if let Some(read) = contents.and_then(Secret::first_line) {
             rotated.retain(|known| known.expose() != read.expose());

@@ -13,7 +13,8 @@
 //! ```
 //!
 //! With a [descriptor](leasehold::descriptor), the store also appears in `explain`, `init --print` and `version`.
-//! The Cargo features select the built-in stores, which `migrate` needs on the other side of a migration.
+//! The Cargo features select the built-in stores, which `migrate` needs on the other side of a migration. The
+//! command `conformance` needs the default feature of that name.
 
 // Much of the shared code has no caller without `job`. The Linux build finds what is really unused.
 #![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]

@@ -3,30 +3,16 @@
 //! A case can only see what a store does within a minute on one machine. Whether a token survives a loss of power
 //! is said by the store's own tests, or by nobody, and the report does not claim it.
 
-use std::time::Duration;
-
-use leasehold_core::{
-    Declared, Durability, Expiry, LeaseBackend, Order, Profile, TokenSource, TtlChange, WaitMode,
-};
+use leasehold_backend_common::promises::{self, Topic};
+use leasehold_core::{Durability, Profile, TokenSource, TtlChange};
 
 use crate::presence::Presence;
 use crate::{CASES, Case};
-
-/// For what a later version of the core may declare.
-const UNKNOWN: &str = "in a way that this suite does not know";
 
 /// One property, and the cases that a store without it fails.
 struct Property {
     text: String,
     cases: &'static [&'static str],
-}
-
-/// Lists the properties that a store declares, one per line, without verifying them. See
-/// [`crate::Suite::declares`].
-pub fn words(backend: &dyn LeaseBackend) -> Vec<String> {
-    let facets = backend.facets();
-    let properties = properties(backend.profile(), facets.admin.is_some(), facets.fenced.is_some());
-    properties.into_iter().map(|property| property.text).collect()
 }
 
 /// One property a line. `chosen` tells the cases of this run from those that a filter left out.
@@ -55,127 +41,51 @@ fn looked_at(property: &Property, presence: &Presence, chosen: &impl Fn(&Case) -
 }
 
 fn properties(profile: &Profile, admin: bool, fenced: bool) -> Vec<Property> {
-    let offered = |word: &str, is_offered: bool, cases| {
-        let answer = if is_offered { "yes" } else { "not supported" };
-        Property { text: format!("{word}: {answer}"), cases }
-    };
-    let mut all = vec![
-        expiry(profile),
-        Property {
-            text: format!(
-                "ttl: from {:?} to {}, in steps of {:?}; margin {:?}",
-                profile.ttl_min,
-                in_days_if_whole(profile.ttl_max),
-                profile.ttl_granularity,
-                profile.margin
-            ),
-            cases: &["config/ttl_out_of_range_is_refused", "config/ttl_at_the_bounds_is_granted"],
+    let promises = promises::of_profile(profile, admin, fenced).into_iter();
+    promises.map(|promise| Property { cases: cases_of(promise.topic, profile), text: promise.text }).collect()
+}
+
+fn cases_of(topic: Topic, profile: &Profile) -> &'static [&'static str] {
+    match topic {
+        Topic::Expiry => &["expiry/grant_runs_out_on_time"],
+        Topic::Ttl => &["config/ttl_out_of_range_is_refused", "config/ttl_at_the_bounds_is_granted"],
+        Topic::TtlChange => match profile.ttl_change {
+            TtlChange::InPlace | TtlChange::Move => &["renew/changed_ttl_reaches_the_store"],
+            TtlChange::Refused => &["config/ttl_change_is_refused_where_it_is_fixed"],
+            _ => &[],
         },
-        ttl_change(profile),
-        tokens(profile),
-        durability(profile),
-        waiting(profile),
-    ];
-    // The other order is none: there is nothing to keep.
-    if profile.order == Order::Fifo {
-        let cases = &["wait/waiters_are_served_past_a_cancelled_one", "wait/a_try_does_not_pass_a_waiter"];
-        all.push(Property { text: "order: first come, first served".to_owned(), cases });
-    }
-    let is_shared = profile.shared == Declared::Yes;
-    all.extend([
-        Property {
-            text: format!("batches of at most {} renewals", profile.batch_max),
-            cases: &["renew/full_batch_is_answered", "bounds/watchdog_keeps_to_the_batch_size"],
+        Topic::Tokens => match profile.token {
+            TokenSource::Value => &["fence/token_strictly_increases", "fence/grant_exceeds_its_floor"],
+            TokenSource::Native => &["fence/token_strictly_increases"],
+            _ => &[],
         },
-        offered("shared locks", is_shared, &["shared/readers_and_writers_exclude_each_other"]),
-        offered("semaphores", fenced, &["semaphore/limit_is_never_exceeded"]),
-        offered("minimum hold", profile.keep_for == Declared::Yes, &["config/keep_for_is_kept_or_refused"]),
-    ]);
-    // The client provides these without the store's help, so their absence is no limit.
-    let native: [(_, _, &[_]); 2] = [
-        ("native shared mode", profile.shared, &["config/shared_mode_is_kept_or_refused"]),
-        ("native queue mode", profile.queue, &["config/queue_is_kept_or_refused"]),
-    ];
-    for (word, declared, cases) in native {
-        all.extend((declared == Declared::Yes).then(|| offered(word, true, cases)));
+        Topic::Durability if profile.durability >= Durability::Replicated => {
+            &["failover/acknowledged_grant_survives"]
+        }
+        Topic::Durability => &[],
+        Topic::Waiting => &["wait/release_wakes_a_waiter"],
+        Topic::Order => {
+            &["wait/waiters_are_served_past_a_cancelled_one", "wait/a_try_does_not_pass_a_waiter"]
+        }
+        Topic::Batches => &["renew/full_batch_is_answered", "bounds/watchdog_keeps_to_the_batch_size"],
+        Topic::SharedLocks => &["shared/readers_and_writers_exclude_each_other"],
+        Topic::Semaphores => &["semaphore/limit_is_never_exceeded"],
+        Topic::MinimumHold => &["config/keep_for_is_kept_or_refused"],
+        Topic::SharedMode => &["config/shared_mode_is_kept_or_refused"],
+        Topic::QueueMode => &["config/queue_is_kept_or_refused"],
+        Topic::Admin => &["admin/forced_release_compares_the_token", "name/names_round_trip_through_a_list"],
+        Topic::FencedValues => {
+            &["fence/resource_refuses_a_lower_token", "fence/stale_writer_changes_nothing"]
+        }
     }
-    if admin {
-        let cases = &["admin/forced_release_compares_the_token", "name/names_round_trip_through_a_list"];
-        all.push(Property { text: "admin operations".to_owned(), cases });
-    }
-    if fenced {
-        let cases = &["fence/resource_refuses_a_lower_token", "fence/stale_writer_changes_nothing"];
-        all.push(Property { text: "fenced values".to_owned(), cases });
-    }
-    all
-}
-
-fn in_days_if_whole(duration: Duration) -> String {
-    match duration.as_secs() / 86_400 {
-        days @ 2.. if duration == Duration::from_secs(days * 86_400) => format!("{days} days"),
-        _ => format!("{duration:?}"),
-    }
-}
-
-fn expiry(profile: &Profile) -> Property {
-    let how = match profile.expiry {
-        Expiry::Ttl => "a time to live in each record",
-        Expiry::Session => "with a session of many leases",
-        Expiry::Mixed => "by a time to live, with a session, or both",
-        Expiry::Connection => "with the connection that took it",
-        _ => UNKNOWN,
-    };
-    Property { text: format!("expiry: {how}"), cases: &["expiry/grant_runs_out_on_time"] }
-}
-
-fn ttl_change(profile: &Profile) -> Property {
-    let (how, cases): (_, &[_]) = match profile.ttl_change {
-        TtlChange::InPlace => ("in place", &["renew/changed_ttl_reaches_the_store"]),
-        TtlChange::Move => ("by moving the grant", &["renew/changed_ttl_reaches_the_store"]),
-        TtlChange::Refused => ("not supported", &["config/ttl_change_is_refused_where_it_is_fixed"]),
-        _ => (UNKNOWN, &[]),
-    };
-    Property { text: format!("ttl changed while held: {how}"), cases }
-}
-
-fn tokens(profile: &Profile) -> Property {
-    let (from, cases): (_, &[_]) = match profile.token {
-        TokenSource::Value => (
-            "generated by the backend, above any requested floor",
-            &["fence/token_strictly_increases", "fence/grant_exceeds_its_floor"],
-        ),
-        TokenSource::Native => ("the store's own numbers", &["fence/token_strictly_increases"]),
-        _ => (UNKNOWN, &[]),
-    };
-    Property { text: format!("tokens: {from}"), cases }
-}
-
-fn durability(profile: &Profile) -> Property {
-    let what = match profile.durability {
-        Durability::Process => "no restart of the store (they then continue from the wall clock)",
-        Durability::Disk => "a crash of processes and a loss of power",
-        Durability::Replicated => "the loss of a minority of machines",
-        _ => "something that this suite does not know",
-    };
-    let is_replicated = profile.durability >= Durability::Replicated;
-    let cases: &[_] = if is_replicated { &["failover/acknowledged_grant_survives"] } else { &[] };
-    Property { text: format!("tokens survive: {what}"), cases }
-}
-
-fn waiting(profile: &Profile) -> Property {
-    let how = match profile.wait {
-        WaitMode::Notify => "waiters are notified",
-        WaitMode::Poll => "waiters poll",
-        _ => UNKNOWN,
-    };
-    Property { text: format!("waiting: {how}"), cases: &["wait/release_wakes_a_waiter"] }
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
-    use leasehold_core::{MemoryBackend, Profile};
+    use leasehold_core::{Declared, Expiry, MemoryBackend, Order};
 
     use super::*;
     use crate::Store;
@@ -198,8 +108,8 @@ mod tests {
             properties(profile, true, fenced).into_iter().map(|property| property.text).collect()
         };
         let mut profile = Profile::new("test");
+        profile.joint_renewal = Declared::Yes;
         for (fenced, answer) in [(true, "yes"), (false, "not supported")] {
-            profile.shared = if fenced { Declared::Yes } else { Declared::No };
             let texts = texts(&profile, fenced);
             assert!(texts.contains(&format!("shared locks: {answer}")), "{texts:?}");
             assert!(texts.contains(&format!("semaphores: {answer}")), "{texts:?}");

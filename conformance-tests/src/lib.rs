@@ -44,7 +44,6 @@ mod valve;
 
 pub use bench::Bench;
 pub use case::{Case, CaseFuture, Need};
-pub use declared::words;
 pub use failure::{Failed, FailureKind};
 pub use faulty::{Fate, Faulty, LogEntry, Op};
 pub use gate::Gate;

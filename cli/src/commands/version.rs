@@ -11,6 +11,7 @@ pub(crate) fn run() -> Ending {
     let stores = registry().stores();
     let titles: Vec<&str> = stores.iter().map(|store| store.title).collect();
     let mut features: Vec<&str> = leasehold::stores().iter().filter_map(|store| store.feature).collect();
+    features.extend(cfg!(feature = "conformance").then_some("conformance"));
     features.extend(cfg!(feature = "otel").then_some("otel"));
     features.sort_unstable();
     print_line(&format!(

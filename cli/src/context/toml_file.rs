@@ -1,8 +1,10 @@
 //! Reads the configuration and rules files.
 
 use std::fs::File;
-use std::io::Read;
+use std::io::ErrorKind;
 use std::path::Path;
+
+use leasehold_backend_common::read_limited;
 
 const BYTES_MAX: u64 = 1024 * 1024;
 
@@ -13,13 +15,12 @@ pub(crate) fn read(path: &Path) -> Result<String, String> {
 
 /// As [`read`], for an open file.
 pub(crate) fn read_open(file: File) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let size = file.take(BYTES_MAX + 1).read_to_end(&mut bytes);
-    if size.map_err(|e| e.to_string())? as u64 > BYTES_MAX {
-        return Err("the file is too large: the limit is 1 MiB".to_owned());
-    }
+    let bytes = read_limited(file, BYTES_MAX).map_err(|e| match e.kind() {
+        ErrorKind::FileTooLarge => "the file is too large: the limit is 1 MiB".to_owned(),
+        _ => e.to_string(),
+    })?;
     match String::from_utf8(bytes) {
-        Ok(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+        Ok(text) if !text.contains('\0') => Ok(text),
         _ => Err("the file is not UTF-8 text: save it as UTF-8".to_owned()),
     }
 }

@@ -1,6 +1,6 @@
 //! `leasehold conformance` judges a store that others use, and leaves theirs alone.
 
-#![cfg(feature = "sqlite")]
+#![cfg(all(feature = "conformance", feature = "sqlite"))]
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! What `leasehold conformance` excuses on a real Redis when its process stalls.
 
-#![cfg(feature = "redis")]
+#![cfg(all(feature = "conformance", feature = "redis"))]
 
 use std::time::Duration;
 

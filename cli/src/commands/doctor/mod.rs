@@ -24,6 +24,7 @@ use std::time::Duration;
 
 use clap::Args;
 use leasehold::{ConnectError, ErrorKind, Finding, LeaseClient, Page, Severity, Watchdog};
+use leasehold_backend_common::promises;
 use serde_json::{Value, json};
 
 use crate::context::config::Store;
@@ -177,7 +178,7 @@ impl Examination {
     /// Looks at a store that answers.
     async fn look(&mut self, client: &LeaseClient, watchdog: &Watchdog, op_timeout: Duration, ttl: Duration) {
         let (backend, profile) = (client.backend(), client.profile());
-        self.promises = leasehold_conformance::words(&**backend);
+        self.promises = promises::of(&**backend).into_iter().map(|promise| promise.text).collect();
         let facets = backend.facets();
         if let Some(examine) = facets.examine {
             match watchdog.context().request_timeout(op_timeout, examine.examine()).await {

@@ -137,6 +137,7 @@ impl Store {
     }
 
     /// The same store without its recovery delay, for new random names: no forgotten lease can have them.
+    #[cfg(feature = "conformance")]
     pub(crate) fn for_scratch_names(self) -> Self {
         Store { url: with_default(self.url, "recovery_delay", "0"), ..self }
     }

@@ -1,4 +1,4 @@
-//! `leasehold conformance`: the suite against somebody's own server.
+//! Runs the suite and reports its results.
 //!
 //! 1. Connect once, so that a wrong URL or a store that is away ends with its own code; and once through a proxy, which
 //!    breaks and delays the connections of the cases under `link/`, and those alone.
@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use clap::Args;
 use leasehold::{BackendContext, BackendError, LeaseBackend, Registry, StoreUrl, Watchdog};
 use leasehold_conformance::proxy::{Framing, Proxy};
 use leasehold_conformance::{
@@ -27,8 +26,8 @@ use leasehold_conformance::{
 use serde_json::{Value, json};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
+use super::args::ConformanceArgs;
 use crate::context::connect::{Target, with_client};
-use crate::output::duration::parse_positive;
 use crate::output::excerpt::excerpt;
 use crate::output::exit::{Ending, Exit, Failure};
 use crate::output::report::write_line;
@@ -40,30 +39,8 @@ const CLEAN_UP_LIMIT: Duration = Duration::from_secs(20);
 /// For one connection through a proxy: the store was reached a moment ago.
 const LINK_LIMIT: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Args)]
-pub(crate) struct ConformanceArgs {
-    /// Run only cases whose names contain TEXT, such as `mutex/`
-    #[arg(long, value_name = "TEXT", default_value = "")]
-    filter: String,
-    /// Write one JSON object per line
-    #[arg(long)]
-    json: bool,
-    /// Also write the results to FILE as JUnit XML
-    #[arg(long, value_name = "FILE")]
-    junit: Option<std::path::PathBuf>,
-    /// Number of cases to run concurrently
-    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u8).range(1..=64))]
-    threads: u8,
-    /// Run the endurance group instead: distance, crowds and many names. It needs a server of its own
-    #[arg(long)]
-    endurance: bool,
-    /// Timeout of one case [default: 60s, or 10m with --endurance]
-    #[arg(long, value_name = "DURATION", value_parser = parse_positive)]
-    case_timeout: Option<Duration>,
-}
-
 /// Judges the store.
-pub(crate) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, Failure> {
+pub(super) fn run(target: Target<'_>, args: &ConformanceArgs) -> Result<Ending, Failure> {
     let (group, example) = match args.endurance {
         true => (endurance::CASES, "endurance/many_leases_are_kept"),
         false => (leasehold_conformance::CASES, "mutex/second_holder_is_refused"),
