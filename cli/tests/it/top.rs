@@ -158,6 +158,23 @@ fn every_exit_restores_the_terminal() {
 }
 
 #[test]
+fn an_incomplete_escape_sequence_does_not_freeze_the_screen() {
+    let terminal = top(Bench::new(), SMALL);
+    eventually(SOON, "it reads single keys", || (!terminal.is_cooked()).then_some(()));
+    terminal.type_in("\x1b[");
+    acquire(&terminal.bench, "later", &[]);
+    showing(&terminal, "1 held");
+}
+
+#[test]
+fn closing_the_window_ends_it() {
+    let mut terminal = top(Bench::new(), SMALL);
+    eventually(SOON, "it reads single keys", || (!terminal.is_cooked()).then_some(()));
+    terminal.hang_up();
+    assert_eq!(terminal.shell.wait(SOON, "it ends").signal(), Some(Signal::HUP.as_raw()));
+}
+
+#[test]
 fn a_suspended_top_gives_the_screen_back_and_continues() {
     let terminal = Terminal::new();
     terminal.type_in("$L top\n");

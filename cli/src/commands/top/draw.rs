@@ -156,7 +156,8 @@ fn styled(line: &str, attribute: &str, colour: Option<&str>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::keys::Key;
+    use crossterm::event::KeyCode;
+
     use super::super::rows::Sights;
     use super::super::rows::tests::{S, at, taken};
     use super::*;
@@ -180,7 +181,7 @@ mod tests {
             for size in
                 [1, 2, 5, 13, 14, 24, 60].into_iter().flat_map(|n| [1, 9, 20, 80, 200].map(|m| (n, m)))
             {
-                view.press(Key::Down);
+                view.press(KeyCode::Down);
                 let lines = screen(&mut view, size);
                 assert!(
                     lines.len() == size.0 && lines.iter().all(|it| width(it) <= size.1),

@@ -5,7 +5,6 @@
 
 mod detail;
 mod draw;
-mod keys;
 mod known;
 mod piped;
 mod poll;

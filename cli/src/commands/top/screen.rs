@@ -7,7 +7,6 @@ use tokio::sync::{oneshot, watch};
 
 use super::detail::Detail;
 use super::draw::{Setting, draw};
-use super::keys::Keys;
 use super::known::Known;
 use super::rows::RowId;
 use super::terminal::Terminal;
@@ -57,7 +56,7 @@ fn interact(
     selected: &watch::Sender<Option<RowId>>,
     is_dropped: impl Fn() -> bool,
 ) -> Result<Ending, Failure> {
-    let (mut view, mut keys) = (View::new(known.borrow_and_update().clone()), Keys::default());
+    let mut view = View::new(known.borrow_and_update().clone());
     while !is_dropped() {
         let id = view.selected().map(|row| row.id.clone());
         selected.send_if_modified(|known| std::mem::replace(known, id.clone()) != id);
@@ -67,7 +66,7 @@ fn interact(
         }
         let Some(typed) = terminal.typed() else { break };
         // Keys come before news, so that they act on what the user saw.
-        match (keys.decode(&typed).into_iter().find_map(|key| view.press(key)), view.selected()) {
+        match (typed.into_iter().find_map(|key| view.press(key)), view.selected()) {
             (Some(Exiting::WithDetail), Some(row)) => {
                 drop(terminal);
                 return print(Detail::of(row, &view.known, &setting.suggest).text());

@@ -4,7 +4,8 @@ use std::cmp::Reverse;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::keys::Key;
+use crossterm::event::KeyCode;
+
 use super::known::Known;
 use super::rows::{Row, State};
 
@@ -84,24 +85,24 @@ impl View {
         }
     }
 
-    pub(super) fn press(&mut self, key: Key) -> Option<Exiting> {
+    pub(super) fn press(&mut self, key: KeyCode) -> Option<Exiting> {
         match (key, self.is_typing) {
-            (Key::Char(letter), true) => self.start_over(|view| view.filter.push(letter)),
-            (Key::Backspace, true) => self.start_over(|view| _ = view.filter.pop()),
-            (Key::Enter, true) => self.is_typing = false,
-            (Key::Escape, _) => {
+            (KeyCode::Char(letter), true) => self.start_over(|view| view.filter.push(letter)),
+            (KeyCode::Backspace, true) => self.start_over(|view| _ = view.filter.pop()),
+            (KeyCode::Enter, true) => self.is_typing = false,
+            (KeyCode::Esc, _) => {
                 self.start_over(|view| (view.filter, view.is_typing) = (String::new(), false))
             }
-            (Key::Char('/'), _) => self.is_typing = true,
-            (Key::Char('s'), _) => self.start_over(|view| view.order = view.order.next()),
-            (Key::Char('q'), _) => return Some(Exiting::Silently),
-            (Key::Enter, _) => return Some(Exiting::WithDetail),
-            (Key::Up | Key::Char('k'), _) => self.choose(self.cursor.saturating_sub(1)),
-            (Key::Down | Key::Char('j'), _) => self.choose(self.cursor + 1),
-            (Key::PageUp, _) => self.choose(self.cursor.saturating_sub(self.page)),
-            (Key::PageDown | Key::Char(' '), _) => self.choose(self.cursor + self.page),
-            (Key::Home | Key::Char('g'), _) => self.choose(0),
-            (Key::End | Key::Char('G'), _) => self.choose(usize::MAX),
+            (KeyCode::Char('/'), _) => self.is_typing = true,
+            (KeyCode::Char('s'), _) => self.start_over(|view| view.order = view.order.next()),
+            (KeyCode::Char('q'), _) => return Some(Exiting::Silently),
+            (KeyCode::Enter, _) => return Some(Exiting::WithDetail),
+            (KeyCode::Up | KeyCode::Char('k'), _) => self.choose(self.cursor.saturating_sub(1)),
+            (KeyCode::Down | KeyCode::Char('j'), _) => self.choose(self.cursor + 1),
+            (KeyCode::PageUp, _) => self.choose(self.cursor.saturating_sub(self.page)),
+            (KeyCode::PageDown | KeyCode::Char(' '), _) => self.choose(self.cursor + self.page),
+            (KeyCode::Home | KeyCode::Char('g'), _) => self.choose(0),
+            (KeyCode::End | KeyCode::Char('G'), _) => self.choose(usize::MAX),
             _ => {}
         }
         None
@@ -185,7 +186,7 @@ mod tests {
         let mut known = Known::new(sights.table(all(30, 30), true, [at(0); 2]));
         let mut view = View::new(known.clone());
         assert_eq!(names(&view), "bcdaef");
-        view.press(Key::Down);
+        view.press(KeyCode::Down);
         read(&mut known, "c", Some(5), 0);
         read(&mut known, "d", Some(600), 0);
         known.set_table(sights.table(all(14, 7), true, [at(20); 2]));
@@ -196,7 +197,7 @@ mod tests {
         );
         assert_eq!(view.scroll(2), 2..4);
         for (typed, expected) in [("s", "abcdef"), ("ss", "bcdaef"), ("/at r", "f"), ("q", "")] {
-            assert!(typed.chars().all(|letter| view.press(Key::Char(letter)).is_none()));
+            assert!(typed.chars().all(|letter| view.press(KeyCode::Char(letter)).is_none()));
             assert_eq!(names(&view), expected, "after {typed}");
         }
         assert_eq!(view.scroll(2), 0..0);
