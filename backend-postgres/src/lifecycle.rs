@@ -117,7 +117,7 @@ fn refuse_unix_sockets(config: &PostgresConfig) -> Result<(), ConfigError> {
     }
     if has_tunnel(config) && !sqlx_has_tls() {
         return Err(PARAMS.contradiction(
-            "the feature postgres-no-provider has no TLS on Windows: enable the feature postgres, or use sslmode=disable on a trusted network",
+            "a build without ring has no TLS for PostgreSQL on Windows: enable the feature postgres (ring in leasehold-postgres), or use sslmode=disable on a trusted network",
         ));
     }
     if has_tunnel(config) {

@@ -13,14 +13,14 @@ pub(crate) struct BuiltIn {
 
 /// The store's module in this crate, its features, its schemes, and optionally its keys.
 macro_rules! store {
-    ($module:ident, [$feature:literal $(, $twin:literal)?], $schemes:expr $(, [$($key:literal),+])?) => {
+    ($module:ident, [$feature:literal $(, $without_ring:literal)?], $schemes:expr $(, [$($key:literal),+])?) => {
         BuiltIn {
             feature: $feature,
             schemes: &$schemes,
             keys: &[$($($key),+)?],
-            #[cfg(any(feature = $feature $(, feature = $twin)?))]
+            #[cfg(any(feature = $feature $(, feature = $without_ring)?))]
             descriptor: Some(&crate::$module::DESCRIPTOR),
-            #[cfg(not(any(feature = $feature $(, feature = $twin)?)))]
+            #[cfg(not(any(feature = $feature $(, feature = $without_ring)?)))]
             descriptor: None,
         }
     };

@@ -46,7 +46,7 @@ pub(crate) fn command(args: &[&str]) -> Outcome {
 pub(crate) fn run(check: bool, mark: &Marked, until: Instant) -> Result<usize, String> {
     let bin = pages::program(mark, until)?;
     let mut parts = 0;
-    for page in pages::all() {
+    for page in pages::all()? {
         let place = relative(&page);
         let text = std::fs::read_to_string(&page).map_err(|e| format!("{place}: {e}"))?;
         let (fresh, found) = regenerate(&text, |command| output(command, &bin))

@@ -44,6 +44,7 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
             refuse_banned(&tree.output()?, feature, &stores)?;
         }
     }
+    refuses_conformance()?;
     // The Python package only passes its features on to the facade.
     for features in ["--no-default-features", "--all-features"] {
         let check = Cargo::new("check").args(["--quiet", "-p", python::PACKAGE, features]);
@@ -52,6 +53,15 @@ pub(crate) fn run(mark: &Marked, until: Instant) -> Result<Counts, String> {
     // No other build of the tests leaves a store out.
     let bare = ["-p", "leasehold", "--no-default-features", "--test", "it", "whose_feature_is_off"];
     Cargo::new("test").args(bare).run(mark, until)
+}
+
+/// The program that the README builds first lacks the suite, and says so.
+fn refuses_conformance() -> Result<(), String> {
+    let build = ["--quiet", "-p", "leasehold-cli", "--no-default-features", "--features", "sqlite"];
+    match Cargo::new("run").args(build).args(["--", "conformance", "--store", "memory://"]).output() {
+        Err(said) if said.contains("needs a build with the feature conformance") => Ok(()),
+        Ok(said) | Err(said) => Err(format!("`conformance` does not name its missing feature: {said}")),
+    }
 }
 
 /// Checks the facade and its examples, which run on any store, with each store alone.
@@ -94,9 +104,9 @@ pub(crate) fn over_tls(mark: &Marked, until: Instant) -> Result<Counts, String> 
 
 /// Runs `dev/providers` with no provider, with aws-lc-rs alone, with both, and with the features that bring ring themselves.
 fn with_each_provider(stores: &[Store], mark: &Marked, until: Instant) -> Result<Counts, String> {
-    let twins = stores.iter().filter(|store| store.has_no_provider_twin);
+    let with_ring = stores.iter().filter(|store| store.is_ring_optional);
     let ordinary =
-        twins.fold("aws-lc-rs".to_owned(), |list, store| format!("{list} leasehold/{}", store.feature));
+        with_ring.fold("aws-lc-rs".to_owned(), |list, store| format!("{list} leasehold/{}", store.feature));
     let lock = root().join("dev/providers/Cargo.lock");
     std::fs::copy(root().join("Cargo.lock"), &lock).map_err(|e| format!("{}: {e}", lock.display()))?;
     let mut counts = Counts::default();

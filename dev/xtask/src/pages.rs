@@ -1,17 +1,19 @@
 //! The pages of the project: where they are, and the program they speak of.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use crate::cargo::{Cargo, root, target_dir};
+use crate::cargo::{Cargo, metadata, root, target_dir};
 use crate::leftovers::Marked;
+use crate::targets::Targets;
 
 /// Every Markdown file of the top folder, of `docs`, and at the top of each package.
-pub(crate) fn all() -> Vec<PathBuf> {
+pub(crate) fn all() -> Result<Vec<PathBuf>, String> {
     let mut pages = Vec::new();
     let mut folders = vec![root().to_path_buf()];
-    let below = [entries(root()), entries(&root().join("dev"))].concat();
-    folders.extend(below.into_iter().filter(|path| path.join("Cargo.toml").is_file()));
+    let targets = Targets::parse(&metadata()?);
+    folders.extend(BTreeSet::from_iter(targets.iter().map(|target| root().join(&target.dir))));
     let mut docs = vec![root().join("docs")];
     while let Some(folder) = docs.pop() {
         docs.extend(entries(&folder).into_iter().filter(|path| path.is_dir()));
@@ -21,7 +23,7 @@ pub(crate) fn all() -> Vec<PathBuf> {
         pages.extend(entries(&folder).into_iter().filter(|p| p.extension().is_some_and(|e| e == "md")));
     }
     pages.sort();
-    pages
+    Ok(pages)
 }
 
 fn entries(folder: &Path) -> Vec<PathBuf> {

@@ -45,7 +45,7 @@ pub(crate) fn run(turn: &Turn<'_>) -> Result<usize, String> {
     let (bin, tree) = (pages::program(turn.mark, turn.until)?, &turn.results.tree);
     let (code, mut commands) = (tree.declared("cli dev/xtask"), 0);
     let mut seen = BTreeSet::new();
-    for page in pages::all() {
+    for page in pages::all()? {
         let (name, text) = (relative(&page), read(&page)?);
         refuse_uncompiled(&page, &text)?;
         // Most transcripts of `dev/frozen` are still those of the manual.

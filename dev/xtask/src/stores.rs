@@ -14,7 +14,8 @@ pub(crate) struct Store {
     /// Whether `leasehold/tests/servers/tls.rs` has a test for it: `tls-test` in that table.
     pub(crate) has_tls_test: bool,
     pub(crate) is_on_records: bool,
-    pub(crate) has_no_provider_twin: bool,
+    /// Whether its feature `ring` can be left out, as the facade's `X-no-provider` does.
+    pub(crate) is_ring_optional: bool,
 }
 
 /// All of them, by feature.
@@ -23,7 +24,6 @@ pub(crate) struct Store {
 /// When cargo fails.
 pub(crate) fn all() -> Result<Vec<Store>, String> {
     let metadata = metadata()?;
-    let features = features(&metadata, "leasehold").filter(|feature| !feature.ends_with("-no-provider"));
     let store = |feature: &str| {
         let name = format!("leasehold-{feature}");
         let own = package(&metadata, &name)?;
@@ -35,11 +35,11 @@ pub(crate) fn all() -> Result<Vec<Store>, String> {
             is_on_records: dependencies
                 .iter()
                 .any(|it| it["name"] == "leasehold-record" && it["kind"].is_null()),
-            has_no_provider_twin: package(&metadata, &format!("{name}-no-provider")).is_some(),
+            is_ring_optional: own["features"]["ring"].is_array(),
             package: name,
         })
     };
-    Ok(features.filter_map(store).collect())
+    Ok(features(&metadata, "leasehold").filter_map(store).collect())
 }
 
 /// The CLI's features that are off by default, as a value of `--features`.
@@ -75,7 +75,7 @@ mod tests {
         let find = |feature: &str| stores.iter().find(|store| store.feature == feature);
         let facts = |feature: &str| {
             find(feature)
-                .map(|it| (it.client.as_deref(), it.has_tls_test, it.is_on_records, it.has_no_provider_twin))
+                .map(|it| (it.client.as_deref(), it.has_tls_test, it.is_on_records, it.is_ring_optional))
         };
         assert_eq!(facts("mysql"), Some((Some("sqlx-mysql"), true, true, false)));
         assert_eq!(facts("redis"), Some((Some("redis"), true, false, true)));

@@ -46,8 +46,13 @@ impl Target {
         name_of(&self.dir, &self.kind, &self.label)
     }
 
+    /// The last segment of its package's directory, which names the package in the test plan.
+    pub(crate) fn folder(&self) -> &str {
+        self.dir.rsplit('/').next().unwrap_or_default()
+    }
+
     fn is_in(&self, package: &str) -> bool {
-        self.package == package || self.dir.rsplit('/').next() == Some(package)
+        [&*self.package, &self.dir, self.folder()].contains(&package)
     }
 
     fn flags(&self) -> Vec<&str> {
@@ -176,6 +181,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+    use crate::plan::{PLAN, agrees, words};
 
     /// Each package of the build, with its features.
     fn resolved(targets: &Targets) -> BTreeSet<String> {
@@ -192,8 +198,29 @@ mod tests {
     fn a_package_is_named_by_name_or_directory() {
         assert_eq!(of("backend-redis").packages(), ["leasehold-redis"]);
         assert_eq!(of("leasehold-redis").list, of("backend-redis").list);
+        assert_eq!(of("backend-record").packages(), ["leasehold-record"]);
+        for nested in ["backend-record/s3", "s3"] {
+            assert_eq!(of(nested).packages(), ["leasehold-s3"]);
+        }
         let error = Targets::of(&["oracle".to_owned()]).expect_err("no such package");
         assert!(error.contains("oracle") && error.contains("leasehold-redis"), "{error}");
+    }
+
+    #[test]
+    fn no_two_packages_have_one_name_in_the_plan() {
+        let all = Targets::parse(&metadata().expect("metadata"));
+        let folders = BTreeSet::from_iter(all.iter().map(Target::folder));
+        assert_eq!(folders.len(), all.packages().len(), "{folders:?}");
+    }
+
+    /// A pattern that a move has outdated would drop its tests from the plan, or leave them to a row with another pace.
+    #[test]
+    fn every_pattern_of_the_plan_selects_a_target() {
+        let all = Targets::parse(&metadata().expect("metadata"));
+        let rows = PLAN.iter().flat_map(|part| part.rows);
+        let mut unused = Vec::from_iter(rows.flat_map(|row| words(row.tests).chain(words(row.except))));
+        unused.retain(|pattern| !all.iter().any(|target| agrees(pattern, &target.name())));
+        assert_eq!(unused, [""; 0]);
     }
 
     #[test]

@@ -89,9 +89,8 @@ impl Options {
 
 /// Installs what the parts need, or says what is missing.
 fn prepare(options: &Options, parts: &[&Part], targets: &Targets) -> Outcome {
-    let on_conda_servers = targets
-        .iter()
-        .any(|it| matches!(&*it.dir, "cli" | "backend-kubernetes" | "backend-mongodb" | "backend-s3"));
+    let on_conda_servers =
+        targets.iter().any(|it| matches!(it.folder(), "cli" | "kubernetes" | "mongodb" | "s3"));
     if on_conda_servers && parts.iter().any(|part| part.needs_conda_servers) {
         needs::conda_servers()?;
     }

@@ -28,7 +28,7 @@ const MATRIX: &[(&str, &str, &str, Expected)] = &[
     ("valkey", "9.1.0", "backend-redis", Passes),
     ("postgresql", "14", "backend-postgres", Passes),
     ("postgresql", "18.6", "backend-postgres", Passes),
-    ("mysql", "9.6.0", "backend-mysql", Passes),
+    ("mysql", "9.6.0", "backend-record/mysql", Passes),
     ("etcd", "3.3.11", "backend-etcd", Refused("needs 3.4 or later")),
     ("etcd", "3.5.37", "backend-etcd", Passes),
     ("etcd", "3.6.18", "backend-etcd", Passes),

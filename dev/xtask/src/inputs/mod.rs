@@ -129,7 +129,8 @@ impl Tree {
         entries.map(|(path, file)| (&**path, &*file.real)).filter(|(_, real)| !is_page(real))
     }
 
-    /// A package and all that it and its tests depend on, without anyone's tests and examples.
+    /// A package and all that it and its tests depend on, without anyone's tests and examples, and without the packages that
+    /// merely lie in their folders.
     fn code(&self, package: &str) -> Inputs<'_> {
         let mut needed: Vec<&str> =
             self.packages[package].dependencies.iter().map(|(dir, _)| &**dir).collect();
@@ -142,8 +143,11 @@ impl Tree {
         }
         let mut inputs = Inputs::from(MANIFESTS);
         for dir in dirs {
-            let is_code =
-                |path: &str| !["/tests/", "/examples/"].iter().any(|it| path[dir.len()..].starts_with(it));
+            let nested = Vec::from_iter(self.packages.keys().filter(|other| is_in(other, dir)));
+            let is_code = |path: &str| {
+                !["/tests/", "/examples/"].iter().any(|it| path[dir.len()..].starts_with(it))
+                    && !nested.iter().any(|other| is_in(path, other))
+            };
             inputs.extend(self.entries(dir).filter(|(path, _)| is_code(path)).map(|(_, real)| real));
         }
         inputs

@@ -131,6 +131,10 @@ fn an_edit_outdates_its_readers_and_spares_the_others() {
         ("dev/setups/postgres/grants.sql", "tests backend-postgres/conformance/postgres,incidents", "tests backend-zk/conformance/zk"),
         ("cli/src/main.rs", "tests cli/it/admin,pages,python,campaigns", "tests backend-redis/conformance/redis,doctests leasehold/lib,endurance,mutants,sim"),
         ("dev/xtask/rustc-with-mutants", "mutants backend-sqlite/mutants", ""),
+        // A package inside the folder of another.
+        ("backend-record/s3/src/lib.rs", "long s3/conformance/s3,tests cli/it/admin", "tests backend-record/lib,tests mysql/conformance/mysql,sim"),
+        ("backend-record/object/tests/front/mod.rs", "long s3/conformance/s3,long azure/conformance/az", "tests cli/it/admin"),
+        ("conformance-tests/fault-proxy/src/lib.rs", "tests fault-proxy/lib,tests conformance-tests/lib", ""),
         ("backend-zk/src/lib.rs", "tests backend-zk/it/queue,tests cli/it/admin", "tests backend-redis/it/queue,tests lock-core/lib"),
     ];
     for (file, outdated, spared) in edits {

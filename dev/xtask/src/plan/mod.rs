@@ -9,6 +9,8 @@ pub(crate) use self::list::list;
 use self::row::Build::{Docs, Mutants, Optimised};
 use self::row::Cases::{Areas, Endurance, EnduranceWithout, Without};
 use self::row::Pace::{Alone, AtOnce, Idle, Shared, Turns};
+#[cfg(test)]
+pub(crate) use self::row::agrees;
 pub(crate) use self::row::{Build, Cases, Pace, Part, Row, words};
 use self::row::{Words, ignored, own, part, tests};
 use crate::{packages, parts, python};
@@ -22,9 +24,9 @@ pub(crate) const PLAN: &[Part] = &[
     ]).by(parts::build).per_package(),
     part("tests", Default, 40, "unit and integration tests, a short simulation, and the conformance suite", &[
         Row { tier: Full, ..tests(&[HEAVY_SUITES], Alone) },
-        Row { tier: Full, ..tests(&["backend-mysql/conformance"], Shared) },
+        Row { tier: Full, ..tests(&["mysql/conformance"], Shared) },
         Row { cases: Without(CLIENT_CASES), ..tests(&[HEAVY_SUITES], Alone) },
-        Row { cases: Without(CLIENT_CASES), ..tests(&["backend-mysql/conformance"], Shared) },
+        Row { cases: Without(CLIENT_CASES), ..tests(&["mysql/conformance"], Shared) },
         Row { reads: "*", ..tests(&["xtask"], Shared) },
         QUICK,
     ]).per_package(),
@@ -49,15 +51,15 @@ pub(crate) const PLAN: &[Part] = &[
         Row { cases: Areas(TLS_AREAS), ..tests(&["backend-etcd/conformance/*-tls"], Alone) },
         Row { cases: Areas(TLS_AREAS), ..tests(&["*/conformance/*-tls"], Shared) },
         // A Kubernetes API server or MinIO would starve the tests beside it, and so would hundreds of waiters.
-        tests(&[HEAVY_SUITES, "backend-kubernetes/conformance backend-kubernetes/long backend-s3/conformance"], Alone),
+        tests(&[HEAVY_SUITES, "kubernetes/conformance kubernetes/long s3/conformance"], Alone),
         // So would a replica set.
-        Row { cases: Areas(MAJORITY_AREAS), ..tests(&["backend-mongodb/conformance/mongodb-set-*"], Alone) },
-        tests(&["backend-mongodb/conformance backend-mongodb/long"], Alone),
+        Row { cases: Areas(MAJORITY_AREAS), ..tests(&["mongodb/conformance/mongodb-set-*"], Alone) },
+        tests(&["mongodb/conformance mongodb/long"], Alone),
         tests(&["*/long/crowd cli/long/detached cli/long/dist cli/long/record_stores cli/long/stock_servers"], Alone),
         // Each starts one of those servers.
         Row { args: "--test-threads=1", ..ignored(&["cli/servers/round_trips"], Alone) },
         // Azurite takes a whole core.
-        tests(&["backend-azure/conformance"], Alone),
+        tests(&["azure/conformance"], Alone),
         tests(&["model"], Idle),
         tests(&["*/conformance"], Shared),
         SLOW,
@@ -122,7 +124,7 @@ pub(crate) const PLAN: &[Part] = &[
         ignored(&["*/long/setup_*"], AtOnce(2)),
     ]).by(parts::setups),
     part("versions", AllSetups, 40, "the suite on the oldest and newest servers; needs micromamba, go and mvn", &[
-        Row { except: &[SLOW_CRATES], reads: "dev/setups", ..tests(&["backend-*/conformance"], AtOnce(2)) },
+        Row { except: &[SLOW_CRATES], reads: "dev/setups", ..tests(&["backend-*/conformance mysql/conformance"], AtOnce(2)) },
     ]).by(parts::versions),
     part("failovers", AllSetups, 40, "chaos tests on each cluster while servers fail over", &[
         // As in `campaigns`: beside another, a reconnect can outlast a lease that only faults may end.
@@ -132,7 +134,7 @@ pub(crate) const PLAN: &[Part] = &[
         ignored(&["cli/long/partitions"], Alone),
     ]).by(parts::partitions),
     part("scheduler", AllSetups, 30, "a Kubernetes leader survives the faults that kube-scheduler survives", &[
-        ignored(&["backend-kubernetes/long/beside_scheduler"], Alone),
+        ignored(&["kubernetes/long/beside_scheduler"], Alone),
     ]).conda(),
     part("models", AllSetups, 60, "the large scopes of the model checker", &[
         // Each scope uses every core and gigabytes of memory.
@@ -148,19 +150,18 @@ const SLOW: Row = Row { except: &[MUTANTS], ..tests(&[SLOW_CRATES, SLOW_TARGETS]
 const ALL_SOURCES: Row = Row { build: Docs, reads: ".", ..tests(&["*/lib"], Alone) };
 
 /// The stores whose servers Debian lacks, and the slow tools that test or measure the product.
-const SLOW_CRATES: &str =
-    "backend-azure backend-kubernetes backend-mongodb backend-s3 bench model overhead sql-bugs";
+const SLOW_CRATES: &str = "azure kubernetes mongodb s3 bench model overhead sql-bugs";
 const SLOW_TARGETS: &str = "*/long */real_time";
 const MUTANTS: &str = "*/mutants */defects";
 /// ZooKeeper, and PostgreSQL, which forks for each reconnect, need both cores to keep leases of one second. etcd's
 /// unoptimised gRPC client takes more than a core.
 const HEAVY_SUITES: &str = "backend-etcd/conformance backend-postgres/conformance backend-zk/conformance";
 /// The slowest come first.
-const NETWORK_STORES: &str = "backend-kubernetes/conformance/k8s-queue backend-kubernetes/conformance/k8s \
-    backend-azure/conformance/az \
-    backend-s3/conformance/s3 backend-postgres/conformance/postgres-advisory backend-zk/conformance/zk \
-    backend-etcd/conformance/etcd backend-mysql/conformance/mysql backend-postgres/conformance/postgres \
-    backend-mongodb/conformance/mongodb backend-redis/conformance/redis";
+const NETWORK_STORES: &str = "kubernetes/conformance/k8s-queue kubernetes/conformance/k8s \
+    azure/conformance/az \
+    s3/conformance/s3 backend-postgres/conformance/postgres-advisory backend-zk/conformance/zk \
+    backend-etcd/conformance/etcd mysql/conformance/mysql backend-postgres/conformance/postgres \
+    mongodb/conformance/mongodb backend-redis/conformance/redis";
 /// TLS changes only how a client connects and listens.
 const TLS_AREAS: Words = &["config link wait"];
 /// A set's members change only how long a request waits for its majority.

@@ -27,7 +27,8 @@ pub(crate) struct Part {
 /// Tests that are built and run in the same way. A job belongs to the first row of its part that selects it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
-    /// Patterns of `FOLDER/TARGET/MODULE`, where a deployment is a suite's module. Missing segments match everything.
+    /// Patterns of `FOLDER/TARGET/MODULE`, where `FOLDER` is the last segment of a package's directory, and a deployment is
+    /// a suite's module. Missing segments match everything.
     pub(crate) tests: Words,
     pub(crate) except: Words,
     /// The ignored tests instead of the others.
@@ -179,7 +180,7 @@ impl Row {
 }
 
 /// Compares the segments that both have.
-fn agrees(pattern: &str, name: &str) -> bool {
+pub(crate) fn agrees(pattern: &str, name: &str) -> bool {
     pattern.split('/').zip(name.split('/')).all(|(pattern, name)| WildMatch::new(pattern).matches(name))
 }
 

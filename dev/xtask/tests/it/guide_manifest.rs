@@ -4,7 +4,7 @@ use std::process::Command;
 
 use leasehold_testkit::Scratch;
 
-use crate::support::{packages_in, read, root};
+use crate::support::{backends, read, root};
 
 #[test]
 fn it_has_the_crates_of_its_program_and_builds_no_other_store() {
@@ -37,7 +37,10 @@ fn it_has_the_crates_of_its_program_and_builds_no_other_store() {
     let tree = tree.current_dir(root()).output().expect("cargo");
     assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
     let tree = String::from_utf8(tree.stdout).expect("text");
-    let mut built = packages_in("", "backend-");
-    built.retain(|name| tree.contains(&format!("\nleasehold-{name} v")));
-    assert_eq!(built, ["record"]);
+    let is_built = |name: &str| tree.contains(&format!("\n{name} v"));
+    let stores = backends().into_iter().filter(|package| package.folder.join("src/descriptor.rs").exists());
+    let stores = Vec::from_iter(stores.map(|package| package.name));
+    assert!(!stores.is_empty() && !stores.iter().any(|name| is_built(name)), "{tree}");
+    assert!(is_built("leasehold-record") && !is_built("leasehold-object"), "{tree}");
+    assert!(is_built("leasehold-conformance"), "the guide runs `conformance`");
 }

@@ -1,7 +1,7 @@
 //! The direction of imports: backends and the CLI have no cycles between files, and the core and the CLI are layered.
 
 use crate::support::imports::{Graph, cycles, graph};
-use crate::support::{packages_in, root};
+use crate::support::{Package, backends, root};
 
 /// The folders of `lock-core/src`. Each imports only from itself and earlier ones.
 const LAYERS: [&str; 6] = ["types", "contract", "kit", "stores", "engine", "recipes"];
@@ -72,11 +72,11 @@ fn cli_violations(graph: &Graph) -> Vec<String> {
 
 #[test]
 fn no_backend_has_an_import_cycle() {
-    let of = |name: String| {
-        let found = cycles(&graph_of(&format!("backend-{name}")));
-        found.into_iter().map(move |cycle| format!("backend-{name}/src: {cycle}"))
+    let of = |package: Package| {
+        let found = cycles(&graph_of(package.folder.to_str().expect("a path")));
+        found.into_iter().map(move |cycle| format!("{}: {cycle}", package.name))
     };
-    let found: Vec<String> = packages_in("", "backend-").into_iter().flat_map(of).collect();
+    let found: Vec<String> = backends().into_iter().flat_map(of).collect();
     assert!(found.is_empty(), "move the items that close these cycles:\n{}", found.join("\n"));
 }
 

@@ -1,13 +1,10 @@
-//! Which features give rustls a crypto provider. Nothing is compiled here; `dev/providers` opens real connections.
+//! What features bring: a crypto provider for rustls, and the conformance suite.
+//!
+//! Nothing is compiled here; `dev/providers` opens real connections.
 
 use std::process::Command;
 
-use crate::support::{packages_in, root};
-
-/// The stores that have a twin without a provider.
-fn twins() -> Vec<String> {
-    packages_in("no-provider", "")
-}
+use crate::support::{Package, backends, read, root};
 
 /// The dependencies of `package`, one per line with its features.
 fn tree(package: &str, args: &[&str]) -> String {
@@ -35,38 +32,48 @@ fn providers(package: &str, features: &str) -> Vec<String> {
     rustls.split([' ', ',']).filter(|word| ["ring", "aws_lc_rs"].contains(word)).map(str::to_owned).collect()
 }
 
-#[test]
-fn the_no_provider_features_bring_none() {
-    let features = twins().iter().map(|store| format!("{store}-no-provider")).collect::<Vec<_>>().join(",");
-    assert_eq!(providers("leasehold", &features), [""; 0]);
+/// The stores that are reached over a network, each with its feature in the facade.
+fn network_stores() -> Vec<(String, Package)> {
+    let stores = backends().into_iter().filter(|package| package.folder.join("src/descriptor.rs").exists());
+    let stores = stores.map(|package| (package.name.trim_start_matches("leasehold-").to_owned(), package));
+    stores.filter(|(feature, _)| feature != "sqlite").collect()
+}
+
+fn is_ring_optional(package: &Package) -> bool {
+    package.features.iter().any(|feature| feature == "ring")
 }
 
 #[test]
-fn backends_bring_one_provider_even_without_default_features() {
-    // The other crates are shared by stores, and leave the provider to them.
-    let is_store = |name: &String| root().join(format!("backend-{name}/src/descriptor.rs")).exists();
-    for store in packages_in("", "backend-").into_iter().filter(|name| is_store(name) && name != "sqlite") {
-        let provider = if store == "mongodb" { "aws_lc_rs" } else { "ring" };
-        assert_eq!(providers(&format!("leasehold-{store}"), ""), [provider], "{store}");
+fn the_no_provider_features_bring_none() {
+    let stores = network_stores().into_iter().filter(|(_, package)| is_ring_optional(package));
+    let features = Vec::from_iter(stores.map(|(feature, _)| format!("{feature}-no-provider")));
+    assert_eq!(features.len(), 6, "{features:?}");
+    assert_eq!(providers("leasehold", &features.join(",")), [""; 0]);
+}
+
+#[test]
+fn each_store_brings_one_provider_unless_its_feature_ring_is_off() {
+    for (feature, package) in network_stores() {
+        let provider = if feature == "mongodb" { "aws_lc_rs" } else { "ring" };
+        assert_eq!(providers("leasehold", &feature), [provider], "{feature}");
+        if is_ring_optional(&package) {
+            assert_eq!(providers(&package.name, "default"), [provider], "{feature}");
+            assert_eq!(providers(&package.name, ""), [""; 0], "{feature}");
+        } else {
+            assert_eq!(providers(&package.name, ""), [provider], "{feature}");
+        }
     }
-    assert_eq!(providers("leasehold", "mongodb"), ["aws_lc_rs"]);
-    assert_eq!(providers("leasehold-backend-common", "net"), ["ring"]);
+    assert_eq!(providers("leasehold-backend-common", "net"), [""; 0]);
+    assert_eq!(providers("leasehold-backend-common", "net,ring"), ["ring"]);
     assert_eq!(providers("leasehold-cli", "otel"), ["ring"]);
 }
 
 #[test]
-fn both_manifests_of_a_backend_have_the_same_dependencies() {
-    let dependencies = |folder: String| {
-        let text = std::fs::read_to_string(root().join(folder).join("Cargo.toml")).expect("a manifest");
-        let lines = text.lines().skip_while(|line| *line != "[dependencies]");
-        let names = lines
-            .take_while(|line| *line != "[dev-dependencies]")
-            .filter_map(|line| line.split_once([' ', '.']));
-        names.map(|(name, _)| name.to_owned()).filter(|name| name != "#").collect::<Vec<_>>()
-    };
-    for store in twins() {
-        let ordinary = dependencies(format!("backend-{store}"));
-        assert!(!ordinary.is_empty(), "{store}");
-        assert_eq!(dependencies(format!("no-provider/{store}")), ordinary, "{store}");
-    }
+fn the_first_command_of_the_readme_does_not_build_the_suite() {
+    assert!(
+        read("README.md").contains("cargo run -p leasehold-cli --no-default-features --features sqlite --")
+    );
+    let has_suite =
+        |features| tree("leasehold-cli", &["--features", features]).contains("leasehold-conformance");
+    assert!(!has_suite("sqlite") && has_suite("default"));
 }

@@ -5,6 +5,9 @@
 pub(crate) mod imports;
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::Value;
 
 /// The top folder.
 pub(crate) fn root() -> PathBuf {
@@ -16,16 +19,37 @@ pub(crate) fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// The packages' folders in `parent` whose names start with `prefix`, without it.
-pub(crate) fn packages_in(parent: &str, prefix: &str) -> Vec<String> {
-    let entries = std::fs::read_dir(root().join(parent)).expect(parent).flatten();
-    let packages = entries.filter(|entry| entry.path().join("Cargo.toml").is_file());
-    let mut names: Vec<String> = packages
-        .filter_map(|entry| Some(entry.file_name().to_str()?.strip_prefix(prefix)?.to_owned()))
-        .collect();
-    names.sort();
-    assert!(!names.is_empty(), "no package in {parent:?} starts with {prefix:?}");
-    names
+/// A package of the workspace.
+pub(crate) struct Package {
+    pub(crate) name: String,
+    pub(crate) folder: PathBuf,
+    pub(crate) features: Vec<String>,
+}
+
+/// The published packages that implement stores, wrap them, or serve those that do.
+pub(crate) fn backends() -> Vec<Package> {
+    const OTHERS: [&str; 6] = [
+        "leasehold",
+        "leasehold-cli",
+        "leasehold-conformance",
+        "leasehold-core",
+        "leasehold-fault-proxy",
+        "leasehold-http",
+    ];
+    let mut cargo = Command::new(env!("CARGO"));
+    let output = cargo.args(["metadata", "--no-deps", "--format-version=1"]).current_dir(root()).output();
+    let metadata: Value = serde_json::from_slice(&output.expect("cargo").stdout).expect("metadata");
+    let text = |value: &Value| value.as_str().expect("a string").to_owned();
+    let published =
+        metadata["packages"].as_array().expect("a list").iter().filter(|it| it["publish"].is_null());
+    let packages = published.map(|package| Package {
+        name: text(&package["name"]),
+        folder: Path::new(&text(&package["manifest_path"])).parent().expect("a folder").to_owned(),
+        features: package["features"].as_object().expect("a table").keys().cloned().collect(),
+    });
+    let backends = Vec::from_iter(packages.filter(|package| !OTHERS.contains(&&*package.name)));
+    assert!(backends.iter().any(|package| package.name == "leasehold-s3"), "nested packages are found");
+    backends
 }
 
 /// Whether a source text has a test function of this name: an attribute with `test` stands before it.
