@@ -62,7 +62,7 @@ pub fn of(backend: &dyn LeaseBackend) -> Vec<Promise> {
 /// The promises of a backend with this profile, which may have the facets `admin` and `fenced`.
 pub fn of_profile(profile: &Profile, admin: bool, fenced: bool) -> Vec<Promise> {
     let offered = |is_offered| if is_offered { "yes" } else { "not supported" };
-    let is_shared = profile.shared == Declared::Yes || (fenced && profile.joint_renewal == Declared::Yes);
+    let is_shared = profile.shared == Declared::Yes;
     let only_if = |is_so: bool, text: &str| is_so.then(|| text.to_owned());
     let all = [
         (Topic::Expiry, Some(format!("expiry: {}", expiry(profile)))),

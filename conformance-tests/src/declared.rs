@@ -108,8 +108,8 @@ mod tests {
             properties(profile, true, fenced).into_iter().map(|property| property.text).collect()
         };
         let mut profile = Profile::new("test");
-        profile.joint_renewal = Declared::Yes;
         for (fenced, answer) in [(true, "yes"), (false, "not supported")] {
+            profile.shared = if fenced { Declared::Yes } else { Declared::No };
             let texts = texts(&profile, fenced);
             assert!(texts.contains(&format!("shared locks: {answer}")), "{texts:?}");
             assert!(texts.contains(&format!("semaphores: {answer}")), "{texts:?}");
