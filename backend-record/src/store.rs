@@ -56,7 +56,7 @@ pub enum Change {
 /// | `guarantees` | a durability and a clock skew that depend on the server |
 /// | `prepare`, `examine` | creating the table in `init`, and further checks in `doctor` |
 ///
-/// With `Options::has_queue`, readers are kept in the name's record: each has its own TTL, and waits in arrival order.
+/// Readers are kept in the name's record, each with its own TTL. With `Options::has_queue`, they wait in arrival order.
 #[async_trait]
 pub trait RecordStore: Send + 'static {
     /// Reads a record and the store's time. The result must include every write that completed before this call, so never

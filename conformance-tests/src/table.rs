@@ -516,6 +516,8 @@ pub const CASES: &[Case] = cases! {
         => rivals::readers_and_permits_exclude_each_other;
     "semaphore/lock_and_permits_take_turns" needs [Fenced] proven_by [RivalIsNeverSeen]
         => rivals::lock_and_permits_take_turns;
+    "semaphore/waiting_lock_claims_a_changed_limit" needs [Fenced] proven_by [PermitPassesWaiters]
+        => rivals::waiting_lock_claims_a_changed_limit;
     "semaphore/lock_and_permits_contend" needs [Fenced] proven_by [RivalIsNeverSeen]
         => rivals::lock_and_permits_contend;
     "shared/readers_and_writers_exclude_each_other" needs [Fenced] proven_by [WriterIgnoresReaders]

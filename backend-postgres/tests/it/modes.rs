@@ -115,11 +115,8 @@ async fn concurrent_readers_keep_each_other_under_one_owner() {
 #[tokio::test(flavor = "multi_thread")]
 async fn readers_make_way_for_a_writer_behind_a_pooler() {
     let fixture = Fixture::patient(Mode::Rows).await;
-    let mut group = request("n", TTL);
-    group.holder_info = HolderInfo::new("readers", [(HolderInfo::READERS_KEY, "emulated")]).expect("legal");
-    for (pooler, holder) in
-        [(Pooler::Transaction, reader()), (Pooler::Session, reader()), (Pooler::Transaction, group)]
-    {
+    for pooler in [Pooler::Transaction, Pooler::Session] {
+        let holder = reader();
         let mut config = config(fixture.server.addr());
         be_patient(&mut config, Mode::Rows);
         config.pooler = pooler;

@@ -315,30 +315,6 @@ async fn a_login_that_reports_its_answers_outlasts_the_timeouts() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn readers_that_renew_one_record_together_take_a_few_requests_each() {
-    const READERS: usize = 40;
-    let far = Far::new(Duration::from_millis(70), 16);
-    let now = || far.time.watchdog().context().now();
-    let mut request = AcquireRequest::new(name(), OwnerId::random(), TTL, now());
-    request.is_joint = true;
-    let group = granted(far.backend().await.acquire(&request).await).expect("free");
-    let readers = join_all((0..READERS).map(|_| far.backend())).await;
-    for _ in 0..2 {
-        let mut renewal = Renewal::new(group.claim(), TTL, now());
-        (renewal.is_joint, far.server.lock().requests) = (true, 0);
-        let renew =
-            async |reader: &RecordBackend| reader.renew(std::slice::from_ref(&renewal)).await.remove(0);
-        let answers = try_join_all(readers.iter().map(renew)).await.expect("answers");
-        assert!(answers.iter().all(|answer| matches!(answer, RenewAnswer::Renewed { .. })));
-    }
-    let (requests, anchor) = (far.server.lock().requests, now());
-    assert!(requests <= READERS * 5, "{requests} requests");
-    sleep(TTL - Duration::from_secs(1)).await;
-    let rival = AcquireRequest::new(name(), OwnerId::random(), TTL, anchor);
-    assert!(granted(readers[0].acquire(&rival).await).is_none());
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_clients_readers_never_conflict_and_share_their_renewals() {
     const READERS: usize = 100;
     for (batch, per_reader) in [(1, 6), (128, 5)] {

@@ -1,7 +1,7 @@
 //! The readers in a lease record, and what a client of 0.1.3 makes of them.
 
 use leasehold_core::{
-    Declared, ForceRelease, HolderInfo, LostCause, Mode, Released, RenewAnswer, Renewal, queue_ticket,
+    ForceRelease, HolderInfo, LostCause, Mode, Released, RenewAnswer, Renewal, queue_ticket,
 };
 use serde_json::{Value, json};
 
@@ -147,12 +147,21 @@ async fn an_entry_has_its_mode_in_its_ticket() {
     assert!(granted(client.acquire(&last).await).is_none() && granted(client.acquire(&old).await).is_some());
 }
 
-#[test]
-fn a_store_without_a_queue_keeps_the_groups_that_released_writers_can_stop() {
-    let mut options = Memory::coarse().options;
-    assert_eq!(options.profile().shared, Declared::Yes);
-    options.has_queue = false;
-    assert_eq!((options.profile().shared, options.profile().joint_renewal), (Declared::No, Declared::Yes));
+#[tokio::test]
+async fn readers_are_forgotten_only_once_no_delayed_renewal_can_revive_them() {
+    let world = World::of(Memory::exact());
+    let (client, readers) = (world.client().await, "leasehold:reader-notes/job".parse().expect("a name"));
+    let token = world.read(&client, TTL).await.token;
+    client.facets().fenced.expect("offered").put(&readers, "1", b"", token).await.expect("written");
+    let forget = async || {
+        client.facets().admin.expect("offered").forget_fenced(&readers, token).await.expect("an answer")
+    };
+    let version = || world.store.contents.lock().records["lease/job"].0.clone();
+    assert!(!forget().await);
+    let expected_by_the_renewal = version();
+    world.clock.advance(TTL);
+    assert!(forget().await);
+    assert_ne!(version(), expected_by_the_renewal);
 }
 
 #[tokio::test]

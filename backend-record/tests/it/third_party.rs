@@ -5,7 +5,7 @@ use leasehold_conformance::{Need, Store};
 use super::{Memory, World};
 
 #[tokio::test]
-async fn the_cases_for_native_readers_apply_to_any_store_with_a_queue() {
+async fn the_cases_for_readers_apply_to_any_store() {
     for has_queue in [true, false] {
         let mut store = Memory::exact();
         (store.options.name, store.options.has_queue) = ("table", has_queue);
@@ -17,7 +17,7 @@ async fn the_cases_for_native_readers_apply_to_any_store_with_a_queue() {
         });
         for need in [Need::NATIVE_READERS, Need::READER_LIST] {
             let met = need.met(&harness, &backend);
-            assert_eq!(met.is_ok(), has_queue, "{need:?}: {met:?}");
+            assert!(met.is_ok(), "{need:?}: {met:?}");
         }
     }
 }

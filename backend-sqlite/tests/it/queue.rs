@@ -62,7 +62,6 @@ async fn the_first_waiter_retries_for_a_new_holder_only_if_that_helps() {
         ("seq = seq + 1", false),
         ("clock_id = 'another clock+0.0'", true),
         ("expires_us = expires_us - ttl_us / 2", true),
-        (r#"info = '{"label":"readers","meta":{"leasehold.readers":"emulated"}}'"#, true),
     ] {
         let (fixture, ttl) = (Fixture::new().await, Duration::from_secs(600));
         grant(&fixture.backend, "n", ttl).await;

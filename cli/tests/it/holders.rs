@@ -171,7 +171,7 @@ fn a_forced_release_keeps_the_name_until_the_old_lease_would_have_expired() {
 }
 
 #[test]
-fn revoke_frees_a_group_whose_readers_have_died() {
+fn revoke_frees_a_group_of_the_last_releases_readers() {
     let bench = Bench::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {

@@ -235,6 +235,11 @@ impl<'a> Client<'a> {
         !matches!(self.store(), "redis+quorum" | "advisory")
     }
 
+    /// Without a queue, the release's readers form groups, which current ones do not join.
+    fn shares_with_other_version(&self) -> bool {
+        self.has_readers() && self.has_queue()
+    }
+
     fn command(&self, args: &[&str]) -> Command {
         let program = self.program.to_str().expect("UTF-8");
         let mut command = self.bench.program_around(&[&[program], args].concat());

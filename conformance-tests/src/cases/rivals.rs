@@ -116,6 +116,24 @@ pub(crate) async fn lock_and_permits_take_turns(bench: Bench) -> Result<(), Fail
     Ok(served(&bench, "the permit follows the pause", paused).await?.complete().await?)
 }
 
+/// A waiting lock stops new permits under any limit, also one that was set after it began to wait.
+pub(crate) async fn waiting_lock_claims_a_changed_limit(bench: Bench) -> Result<(), Failed> {
+    let (a, b) = bench.pair().await?;
+    let name = bench.name();
+    let permit = lock(&b, &name).limit(3);
+    let held = permit.try_acquire().await?;
+    let next = queued(&bench, &b, &name, lock(&a, &name)).await?;
+    let queue = semaphore(&name)?.queue();
+    let is_first = async || Ok(b.store_inspect(&queue).await?.holder().map(drop));
+    bench.until("the lock is first in the semaphore's queue", SOON * 2, is_first).await?;
+    for limit in [8, 2] {
+        bench.flowing(b.client.set_limit(&name, limit)).await?;
+        refusal(&bench, &permit, "a free permit behind a waiting lock").await?;
+    }
+    held.complete().await?;
+    Ok(served(&bench, "the lock follows the permit", next).await?.complete().await?)
+}
+
 /// Of two tries at the same time exactly one is granted, and under contention everybody is served, one kind at a time.
 pub(crate) async fn lock_and_permits_contend(bench: Bench) -> Result<(), Failed> {
     const LIMIT: u32 = 3;

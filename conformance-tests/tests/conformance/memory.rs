@@ -17,7 +17,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// A store with only exclusive leases, so that the client emulates readers and permits.
+    /// A store that grants no permits, so that the client emulates them.
     pub(crate) fn exclusive() -> Self {
         Memory { is_exclusive: true, ..Memory::default() }
     }
@@ -29,10 +29,9 @@ impl Memory {
         wrap: impl Fn(Arc<dyn LeaseBackend>) -> Arc<dyn LeaseBackend>,
     ) -> Result<Arc<dyn LeaseBackend>, BackendError> {
         let mut store = self.store.lock().expect("no case panics in here");
-        let shared = if self.is_exclusive { Declared::No } else { Declared::Yes };
-        let profile = MemoryBackend::PROFILE.with_shared(shared);
-        let store = store.get_or_insert_with(|| MemoryBackend::declaring(profile, context.clone()));
-        let store = store.shared_with(context.clone());
+        let store =
+            store.get_or_insert_with(|| MemoryBackend::new(context.clone())).shared_with(context.clone());
+        let store = if self.is_exclusive { store.without_permits() } else { store };
         let front = wrap(Arc::new(Breakable { store: store.clone(), faults: self.faults.clone() }));
         #[cfg(leasehold_mutants)]
         let front = wrap(Arc::new(leasehold_core::mutant::Defective::new(store, front, context)));

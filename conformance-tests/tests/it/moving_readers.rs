@@ -1,4 +1,4 @@
-//! Read locks in each stage of a migration, between stores whose readers are native or form groups.
+//! Read locks in each stage of a migration.
 
 use leasehold_conformance::fixtures::join_queue;
 use leasehold_core::{Error, ForceRelease, Grant, Inspection, Lease, LeaseAdmin, Lock, Mode};
@@ -9,21 +9,9 @@ use super::*;
 #[path = "moving_modes.rs"]
 mod modes;
 
-/// Whether the source and the target have native readers and permits.
-type Kinds = [Declared; 2];
-
-const GROUPS: Kinds = [Declared::No; 2];
-const NATIVE: Kinds = [Declared::Yes; 2];
-const TO_GROUPS: Kinds = [Declared::Yes, Declared::No];
-const TO_NATIVE: Kinds = [Declared::No, Declared::Yes];
-const ALL_KINDS: [Kinds; 4] = [GROUPS, NATIVE, TO_GROUPS, TO_NATIVE];
-
-fn stores_of(kinds: Kinds, watchdog: &Watchdog) -> Stores {
-    // Shown if the test fails.
-    println!("native modes: {kinds:?}");
+fn stores_of(watchdog: &Watchdog) -> Stores {
     let context = watchdog.context();
-    let [source, target] =
-        kinds.map(|kind| MemoryBackend::declaring(MemoryBackend::PROFILE.with_shared(kind), context.clone()));
+    let [source, target] = [(); 2].map(|()| MemoryBackend::new(context.clone()));
     Stores { source, target, context }
 }
 
@@ -41,7 +29,7 @@ async fn until(what: &str, is_reached: impl AsyncFn() -> bool) {
     tokio::time::timeout(Duration::from_secs(20), polling).await.expect(what);
 }
 
-/// Starts a reader, and returns once it has waited for the writer: it is refused before and after subscribing, and then polls.
+/// Starts a reader, and returns once it has waited for the writer: it is refused before and after subscribing.
 async fn refused_reader(lock: Lock) -> JoinHandle<Result<Lease, Error>> {
     let (refused, mut refusals) = tokio::sync::watch::channel(0);
     let count = move |_: &leasehold_core::Contention| refused.send_modify(|count| *count += 1);
@@ -63,10 +51,10 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn new(kinds: Kinds) -> Self {
+    fn new() -> Self {
         let clock = ManualClock::new();
         let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
-        let stores = stores_of(kinds, &watchdog);
+        let stores = stores_of(&watchdog);
         Fleet { client: stores.client(), clock, watchdog, stores }
     }
 
@@ -134,6 +122,18 @@ impl Fleet {
         }
     }
 
+    /// A step that may pause to look at suspects again.
+    async fn step_while_time_passes(&self) -> Moved {
+        let migration = self.stores.migration();
+        let ticking = async {
+            loop {
+                self.clock.advance(Duration::from_millis(1));
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        tokio::select! { moved = migration.step(FINISH) => moved.expect("answered"), never = ticking => never }
+    }
+
     /// A read lock by a client of one store's plain URL.
     async fn read_in(&self, store: &MemoryBackend) -> leasehold_core::Lease {
         let client = LeaseClient::new(store.clone(), &self.watchdog);
@@ -151,186 +151,119 @@ impl Fleet {
 
 #[tokio::test]
 async fn a_reader_follows_the_fleet_and_admits_only_readers() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        let written = fleet.write_in_source().await;
-        let held = fleet.read().await.expect("it is free");
-        let mut highest = held.token;
-        for (goal, stage, is_in_target) in [
-            (FINISH, Stage::Both, true),
-            (Goal::Abort, Stage::Source, false),
-            (FINISH, Stage::Both, true),
-            (FORCE, Stage::Sealed, true),
-            (Goal::Abort, Stage::Opening, true),
-            (Goal::Abort, Stage::Both, true),
-            (FINISH, Stage::Draining, true),
-            (FINISH, Stage::Target, true),
-            (FINISH, Stage::Target, true),
-        ] {
-            fleet.step(goal, stage, &held).await;
-            let there = fleet.stores.target.inspect(&held.name).await.expect("answered");
-            assert_eq!(there.holder().is_some(), is_in_target, "in {stage:?}");
-            assert_eq!(fleet.readers_in(fleet.client.clone()).await, 1, "in {stage:?}");
-            assert_eq!(fleet.stores.token(&fleet.client).await.expect("answered"), None, "in {stage:?}");
-            if stage == Stage::Draining {
-                fleet.stores.seal().await;
-            }
-            if !matches!(stage, Stage::Sealed | Stage::Opening) {
-                let second = fleet.read().await.unwrap_or_else(|| panic!("a reader is refused in {stage:?}"));
-                assert!(second.token > written, "in {stage:?}");
-                highest = highest.max(second.token);
-                fleet.release(&second).await;
-            }
+    let fleet = Fleet::new();
+    let written = fleet.write_in_source().await;
+    let held = fleet.read().await.expect("it is free");
+    let mut highest = held.token;
+    for (goal, stage, is_in_target) in [
+        (FINISH, Stage::Both, true),
+        (Goal::Abort, Stage::Source, false),
+        (FINISH, Stage::Both, true),
+        (FORCE, Stage::Sealed, true),
+        (Goal::Abort, Stage::Opening, true),
+        (Goal::Abort, Stage::Both, true),
+        (FINISH, Stage::Draining, true),
+        (FINISH, Stage::Target, true),
+        (FINISH, Stage::Target, true),
+    ] {
+        fleet.step(goal, stage, &held).await;
+        let there = fleet.stores.target.inspect(&held.name).await.expect("answered");
+        assert_eq!(there.holder().is_some(), is_in_target, "in {stage:?}");
+        assert_eq!(fleet.readers_in(fleet.client.clone()).await, 1, "in {stage:?}");
+        assert_eq!(fleet.stores.token(&fleet.client).await.expect("answered"), None, "in {stage:?}");
+        if stage == Stage::Draining {
+            fleet.stores.seal().await;
         }
-        assert!(highest.epoch() > held.token.epoch());
-        let plain = fleet.read_in(&fleet.stores.target).await;
-        assert!(plain.token() > written);
-        fleet.release(&held).await;
-        assert_eq!(fleet.stores.token_of_the_fleet().await, None);
-        plain.release().await.expect("answered");
-        assert!(fleet.stores.token_of_the_fleet().await > Some(highest));
+        if !matches!(stage, Stage::Sealed | Stage::Opening) {
+            let second = fleet.read().await.unwrap_or_else(|| panic!("a reader is refused in {stage:?}"));
+            assert!(second.token > written, "in {stage:?}");
+            highest = highest.max(second.token);
+            fleet.release(&second).await;
+        }
     }
+    assert!(highest.epoch() > held.token.epoch());
+    let plain = fleet.read_in(&fleet.stores.target).await;
+    assert!(plain.token() > written);
+    fleet.release(&held).await;
+    assert_eq!(fleet.stores.token_of_the_fleet().await, None);
+    plain.release().await.expect("answered");
+    assert!(fleet.stores.token_of_the_fleet().await > Some(highest));
 }
 
 #[tokio::test]
 async fn the_switch_waits_for_an_unmigrated_reader_beside_a_migrating_one() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        let held = fleet.read().await.expect("it is free");
-        let stranger = fleet.read_in(&fleet.stores.source).await;
-        fleet.step(FINISH, Stage::Both, &held).await;
-        let migration = fleet.stores.migration();
-        let ticking = async {
-            loop {
-                fleet.clock.advance(Duration::from_millis(1));
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        };
-        let moved = tokio::select! { moved = migration.step(FINISH) => moved.expect("answered"), never = ticking => never };
-        assert!(matches!(moved, Moved::Waiting(Waiting::Strangers { count: 1, .. })), "{moved:?}");
-        stranger.release().await.expect("answered");
-        fleet.step(FINISH, Stage::Draining, &held).await;
-    }
+    let fleet = Fleet::new();
+    let held = fleet.read().await.expect("it is free");
+    let stranger = fleet.read_in(&fleet.stores.source).await;
+    fleet.step(FINISH, Stage::Both, &held).await;
+    let moved = fleet.step_while_time_passes().await;
+    assert!(matches!(moved, Moved::Waiting(Waiting::Strangers { count: 1, .. })), "{moved:?}");
+    stranger.release().await.expect("answered");
+    fleet.step(FINISH, Stage::Draining, &held).await;
 }
 
 #[tokio::test]
 async fn a_reader_does_not_pass_a_writer_in_the_sealed_source() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
-        let writer = AcquireRequest::new(name("job"), OwnerId::random(), TTL, fleet.stores.context.now());
-        let Ok(Attempt::Granted(written)) = fleet.stores.source.acquire(&writer).await else {
-            panic!("it is free")
-        };
-        fleet.stores.seal().await;
-        assert!(fleet.read().await.is_none());
-        let release = ReleaseRequest::new(writer.claim(), fleet.stores.context.now());
-        fleet.stores.source.release(&release).await.expect("answered");
-        assert!(fleet.read().await.expect("the writer has left").token > written.token);
-    }
+    let fleet = Fleet::new();
+    go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
+    let writer = AcquireRequest::new(name("job"), OwnerId::random(), TTL, fleet.stores.context.now());
+    let Ok(Attempt::Granted(written)) = fleet.stores.source.acquire(&writer).await else {
+        panic!("it is free")
+    };
+    fleet.stores.seal().await;
+    assert!(fleet.read().await.is_none());
+    let release = ReleaseRequest::new(writer.claim(), fleet.stores.context.now());
+    fleet.stores.source.release(&release).await.expect("answered");
+    assert!(fleet.read().await.expect("the writer has left").token > written.token);
 }
 
 #[tokio::test]
-async fn a_waiting_writer_does_not_keep_a_reader_from_being_carried() {
-    let fleet = Fleet::new(GROUPS);
-    let (held, other) = (fleet.read().await.expect("it is free"), fleet.read().await.expect("shared"));
-    fleet.step(FINISH, Stage::Both, &held).await;
-    let mut gate =
-        AcquireRequest::new(name("leasehold:gate/job"), OwnerId::random(), TTL, fleet.stores.context.now());
-    gate.holder_info = HolderInfo::new("writer", [("leasehold.blocks-readers", "1")]).expect("legal");
-    assert!(matches!(fleet.client.acquire(&gate).await, Ok(Attempt::Granted(_))));
-    assert!(fleet.read().await.is_none(), "a new reader has overtaken the writer");
-    let renewal = Renewal::new(other.claim(), TTL, fleet.stores.context.now());
-    assert!(matches!(fleet.client.renew(&[renewal]).await[..], [Ok(RenewAnswer::Renewed { .. })]));
-    let slots = taken(&fleet.stores.target, "job#").await;
-    assert_eq!(slots.len(), 2, "{slots:?}");
-}
-
-#[tokio::test]
-async fn no_reader_joins_a_group_in_the_target_that_a_writer_has_passed_in_the_source() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        let lost = fleet.read().await.expect("it is free");
-        fleet.step(FINISH, Stage::Both, &lost).await;
-        fleet.stores.source.lose_record(&lost.name);
-        let written = fleet.write_in_source().await;
-        assert!(fleet.read().await.is_none());
-        fleet.clock.advance(TTL * 2);
-        assert!(fleet.read().await.is_some());
-        assert!(fleet.read_in(&fleet.stores.target).await.token() > written);
-    }
+async fn no_reader_joins_readers_in_the_target_that_a_writer_has_passed_in_the_source() {
+    let fleet = Fleet::new();
+    let lost = fleet.read().await.expect("it is free");
+    fleet.step(FINISH, Stage::Both, &lost).await;
+    fleet.stores.source.lose_record(&lost.name);
+    let written = fleet.write_in_source().await;
+    assert!(fleet.read().await.is_none());
+    fleet.clock.advance(TTL * 2);
+    assert!(fleet.read().await.is_some());
+    assert!(fleet.read_in(&fleet.stores.target).await.token() > written);
 }
 
 #[tokio::test]
 async fn the_last_reader_frees_the_name_in_a_sealed_source() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        let held = fleet.read().await.expect("it is free");
-        for stage in [Stage::Both, Stage::Draining] {
-            fleet.step(FINISH, stage, &held).await;
-        }
-        fleet.stores.seal().await;
-        fleet.release(&held).await;
-        assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
+    let fleet = Fleet::new();
+    let held = fleet.read().await.expect("it is free");
+    for stage in [Stage::Both, Stage::Draining] {
+        fleet.step(FINISH, stage, &held).await;
     }
-}
-
-/// With two writers, the readers are overtaken, and one of them joins the store's queue.
-#[tokio::test]
-async fn readers_that_wait_behind_writers_hold_the_name_together() {
-    for writers in [1, 2] {
-        let watchdog = Watchdog::start().expect("threads");
-        let stores = stores_of(GROUPS, &watchdog);
-        go(&stores.migration(), Goal::Start).await.expect("answered");
-        let lock = || LeaseClient::new(stores.client(), &watchdog).lock("job").wait(Duration::from_secs(20));
-        let mut writer = lock().acquire().await.expect("it is free");
-        let readers = futures_util::future::join_all([(); 3].map(|()| refused_reader(lock()))).await;
-        let queued = async |count| {
-            while stores.source.inspect(&name("job")).await.expect("answered").waiting != Some(count) {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let within = Duration::from_secs(20);
-        if writers == 2 {
-            let next = queued_writer(&stores.source, lock()).await;
-            writer.release().await.expect("answered");
-            writer = next.await.expect("no panic").expect("it is first");
-            tokio::time::timeout(within, queued(1)).await.expect("a reader queues");
-            tokio::time::sleep(Duration::from_millis(500)).await;
-            // Two entries would be taken for writers by a try.
-            assert_eq!(stores.source.inspect(&name("job")).await.expect("answered").waiting, Some(1));
-            let gates = taken(&stores.source, "leasehold:gate/").await;
-            assert_eq!(gates.len(), 1);
-            assert!(gates[0].free_in <= Some(leasehold_core::QueueEntry::TTL_MAX), "{gates:?}");
-        }
-        let written = writer.token();
-        writer.release().await.expect("answered");
-        let mut held = Vec::new();
-        for reader in readers {
-            held.push(reader.await.expect("no panic").expect("only readers hold it"));
-        }
-        assert!(held.iter().all(|reader| reader.check().is_ok() && reader.token() > written), "{held:?}");
-    }
+    fleet.stores.seal().await;
+    fleet.release(&held).await;
+    assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
 }
 
 #[tokio::test]
 async fn a_forced_release_of_the_readers_frees_the_name_in_both_stores() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        fleet.write_in_source().await;
-        let (held, other) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
-        fleet.step(FINISH, Stage::Both, &held).await;
-        fleet.renew(&other).await;
-        let force = ForceRelease::new(
-            name("job"),
-            held.token,
-            "operator",
-            "stuck",
-            std::time::Duration::ZERO,
-            fleet.stores.context.now(),
-        );
-        assert!(matches!(fleet.client.force_release(&force).await, Ok(Released::Released)));
-        assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
-    }
+    let fleet = Fleet::new();
+    fleet.write_in_source().await;
+    let (held, other) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
+    fleet.step(FINISH, Stage::Both, &held).await;
+    fleet.renew(&other).await;
+    let force = ForceRelease::new(
+        name("job"),
+        held.token,
+        "operator",
+        "stuck",
+        std::time::Duration::ZERO,
+        fleet.stores.context.now(),
+    );
+    assert!(matches!(fleet.client.force_release(&force).await, Ok(Released::Released)));
+    assert!(fleet.stores.token_of_the_fleet().await > Some(held.token));
 }
 
 #[tokio::test]
-async fn the_readers_bookkeeping_is_not_copied() {
-    let fleet = Fleet::new(GROUPS);
+async fn the_records_of_the_last_releases_groups_are_not_copied() {
+    let fleet = Fleet::new();
     let closed = name("leasehold:readers-closed/job");
     let written = fleet.stores.source.put(&closed, "group", b"owner", Token::FIRST).await;
     assert_eq!(written.expect("answered"), Fenced::Accepted);
@@ -340,7 +273,7 @@ async fn the_readers_bookkeeping_is_not_copied() {
 
 #[tokio::test]
 async fn a_target_without_shared_locks_is_named_by_the_plan_and_refuses_readers() {
-    let mut fleet = Fleet::new(GROUPS);
+    let mut fleet = Fleet::new();
     let unavailable = async |stores: &Stores| -> Vec<_> {
         let plan = stores.migration().plan().await.expect("answered");
         plan.unavailable.iter().map(|one| one.primitive).collect()
@@ -356,54 +289,17 @@ async fn a_target_without_shared_locks_is_named_by_the_plan_and_refuses_readers(
 
 #[tokio::test]
 async fn a_reader_keeps_its_ttl_beside_a_shorter_one_in_the_target() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        let long = fleet.read_for(TTL).await;
-        fleet.start().await;
-        fleet.read_for(TTL / 10).await;
-        assert_eq!(fleet.renew(&long).await, TTL);
-        assert_eq!(fleet.readers_in(fleet.stores.target.clone()).await, 2);
-    }
-}
-
-#[tokio::test]
-async fn a_reader_is_not_carried_into_a_group_with_a_shorter_ttl() {
-    let fleet = Fleet::new(GROUPS);
+    let fleet = Fleet::new();
     let long = fleet.read_for(TTL).await;
     fleet.start().await;
-    let plain = LeaseClient::new(fleet.stores.target.clone(), &fleet.watchdog);
-    fleet.stores.target.raise_floor(Some(&long.name), long.token).await.expect("answered");
-    let short = plain.lock("job").ttl(TTL / 10).shared().try_acquire().await.expect("it is free");
+    fleet.read_for(TTL / 10).await;
     assert_eq!(fleet.renew(&long).await, TTL);
-    assert_eq!(taken(&fleet.stores.target, "job#").await.len(), 1, "only the short reader");
-    let moved = fleet.stores.migration().step(FINISH).await.expect("answered");
-    assert!(matches!(moved, Moved::Waiting(_)), "{moved:?}");
-    short.release().await.expect("answered");
-    assert_eq!(fleet.renew(&long).await, TTL);
-    assert_eq!(taken(&fleet.stores.target, "job#").await.len(), 1, "only the long reader");
-}
-
-#[tokio::test]
-async fn a_reader_survives_a_copy_of_its_groups_records() {
-    let fleet = Fleet::new(GROUPS);
-    fleet.start().await;
-    let (first, second) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
-    // That coordinator replaces all values whose names are not reserved for migrations.
-    let _ = fleet.stores.target.purge(&name("leasehold:readers/job"), first.token).await.expect("answered");
-    let members = FencedStore::list(&fleet.stores.target, &name("leasehold:migration:readers/job"), "").await;
-    assert_eq!(members.expect("answered").len(), 1);
-    let group = fleet.stores.target.inspect(&first.name).await.expect("answered").holders.remove(0);
-    let (_, text) = group.info.meta().find(|(key, _)| *key == "leasehold.readers").expect("a group");
-    let (_, ttl) = text.split_once('/').expect("an owner and a TTL");
-    assert!(ttl.parse::<u64>().is_err(), "an earlier release would join it: {ttl}");
-    fleet.release(&first).await;
-    assert_eq!(fleet.stores.token(&fleet.stores.target).await.expect("answered"), None);
-    fleet.release(&second).await;
-    assert!(fleet.stores.token(&fleet.stores.target).await.expect("answered").is_some());
+    assert_eq!(fleet.readers_in(fleet.stores.target.clone()).await, 2);
 }
 
 #[tokio::test]
 async fn a_join_of_the_target_outlasts_the_renewal_that_began_it() {
-    let mut fleet = Fleet::new(GROUPS);
+    let mut fleet = Fleet::new();
     let target = Faulty::new(Arc::new(fleet.stores.target.clone()), fleet.stores.context.clone());
     let (source, slow) = (Arc::new(fleet.stores.source.clone()), Arc::new(target.clone()));
     fleet.client = MigratingBackend::new(source, slow, fleet.stores.context.clone()).expect("a client");
@@ -415,61 +311,54 @@ async fn a_join_of_the_target_outlasts_the_renewal_that_began_it() {
     assert!(matches!(fleet.client.renew(&renewals).await[..], [Ok(RenewAnswer::Renewed { .. })]));
     until("the join begins", async || target.count(Op::Acquire) == 1).await;
     target.open();
-    until("the join continues", async || taken(&fleet.stores.target, "job").await.len() == 2).await;
+    until("the join continues", async || taken(&fleet.stores.target, "job").await.len() == 1).await;
     fleet.renew(&held).await;
-    assert_eq!((target.count(Op::Acquire), target.count(Op::Release)), (2, 0), "one slot and one group");
+    assert_eq!((target.count(Op::Acquire), target.count(Op::Release)), (1, 0));
     fleet.step(FINISH, Stage::Draining, &held).await;
 }
 
 #[tokio::test]
 async fn a_revocation_follows_a_reader_by_the_fingerprint_of_its_lease() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        let (first, held) = (fleet.read_for(TTL).await, fleet.read_for(TTL).await);
-        // So the other one gets another slot in the target.
-        fleet.release(&first).await;
-        let operator = fleet.operator();
-        let holders = operator.holders(&held.name).await.expect("answered").holders;
-        assert_eq!(
-            holders.iter().map(|one| &*one.view.fingerprint).collect::<Vec<_>>(),
-            [held.owner.fingerprint()]
-        );
-        let pending = operator.revocation(holders, TTL, "operator", "a test");
-        for stage in [Stage::Both, Stage::Draining, Stage::Target] {
-            fleet.step(FINISH, stage, &held).await;
-            assert_eq!(pending.remaining().await.expect("answered").len(), 1, "in {stage:?}");
-        }
-        assert!(matches!(pending.force(Duration::ZERO).await, Ok(Released::Released)));
-        assert!(pending.remaining().await.expect("answered").is_empty());
+    let fleet = Fleet::new();
+    let held = fleet.read_for(TTL).await;
+    let operator = fleet.operator();
+    let holders = operator.holders(&held.name).await.expect("answered").holders;
+    assert_eq!(
+        holders.iter().map(|one| &*one.view.fingerprint).collect::<Vec<_>>(),
+        [held.owner.fingerprint()]
+    );
+    let pending = operator.revocation(holders, TTL, "operator", "a test");
+    for stage in [Stage::Both, Stage::Draining, Stage::Target] {
+        fleet.step(FINISH, stage, &held).await;
+        assert_eq!(pending.remaining().await.expect("answered").len(), 1, "in {stage:?}");
     }
+    assert!(matches!(pending.force(Duration::ZERO).await, Ok(Released::Released)));
+    assert!(pending.remaining().await.expect("answered").is_empty());
 }
 
 #[tokio::test]
-async fn a_reader_of_the_target_alone_is_shown_beside_one_in_the_same_slot_of_the_source() {
-    for fleet in ALL_KINDS.into_iter().map(Fleet::new) {
-        go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
-        let stranger = fleet.read_in(&fleet.stores.source).await;
-        fleet.stores.seal().await;
-        let expected = [stranger.fingerprint(), fleet.read_for(TTL).await.owner.fingerprint()];
-        let operator = fleet.operator();
-        let shown = async || operator.holders(&name("job")).await.expect("answered").holders;
-        let (first, second): (Vec<_>, Vec<_>) =
-            shown().await.into_iter().partition(|one| one.view.fingerprint == expected[0]);
-        assert!(
-            first.len() == 1 && second.len() == 1 && second[0].view.fingerprint == expected[1],
-            "{first:?} {second:?}"
-        );
-        operator.force_out(&second, "operator", "a test", Duration::ZERO).await.expect("answered");
-        assert_eq!(
-            shown().await.into_iter().map(|one| one.view.fingerprint).collect::<Vec<_>>(),
-            expected[..1]
-        );
-    }
+async fn a_reader_of_the_target_alone_is_shown_beside_one_in_the_source() {
+    let fleet = Fleet::new();
+    go_until(&fleet.stores.migration(), FINISH, Some(Stage::Draining)).await.expect("answered");
+    let stranger = fleet.read_in(&fleet.stores.source).await;
+    fleet.stores.seal().await;
+    let expected = [stranger.fingerprint(), fleet.read_for(TTL).await.owner.fingerprint()];
+    let operator = fleet.operator();
+    let shown = async || operator.holders(&name("job")).await.expect("answered").holders;
+    let (first, second): (Vec<_>, Vec<_>) =
+        shown().await.into_iter().partition(|one| one.view.fingerprint == expected[0]);
+    assert!(
+        first.len() == 1 && second.len() == 1 && second[0].view.fingerprint == expected[1],
+        "{first:?} {second:?}"
+    );
+    operator.force_out(&second, "operator", "a test", Duration::ZERO).await.expect("answered");
+    assert_eq!(shown().await.into_iter().map(|one| one.view.fingerprint).collect::<Vec<_>>(), expected[..1]);
 }
 
 #[tokio::test]
 async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
     let watchdog = Watchdog::start().expect("threads");
-    let stores = stores_of(GROUPS, &watchdog);
+    let stores = stores_of(&watchdog);
     let source = Faulty::new(Arc::new(stores.source.clone()), watchdog.context());
     let client =
         MigratingBackend::new(Arc::new(source.clone()), Arc::new(stores.target.clone()), watchdog.context());
@@ -479,9 +368,6 @@ async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
     let writer = write().acquire().await.expect("it is free");
     let read = LeaseClient::new(client.expect("a client"), &watchdog).lock("job").wait(within);
     let reader = refused_reader(read).await;
-    let next = queued_writer(&stores.source, write()).await;
-    writer.release().await.expect("answered");
-    let writer = next.await.expect("no panic").expect("it is first");
     until("the reader queues", is_queued).await;
     let sent = source.count(Op::Acquire);
     source.set_times(Op::Acquire, Fate::BreakReply, 1);
@@ -492,7 +378,7 @@ async fn a_queued_reader_gets_the_name_after_a_failed_attempt() {
 
 #[tokio::test]
 async fn a_reader_without_room_for_the_notes_is_refused() {
-    let fleet = Fleet::new(GROUPS);
+    let fleet = Fleet::new();
     let mut request = fleet.request();
     request.holder_info = HolderInfo::new("x".repeat(4_050), [("", ""); 0]).expect("legal");
     assert_eq!(fleet.client.acquire(&request).await.expect_err("too large").kind(), ErrorKind::ConfigInvalid);
@@ -503,12 +389,14 @@ async fn a_reader_without_room_for_the_notes_is_refused() {
 
 #[tokio::test]
 async fn garbage_collection_removes_the_readers_records_in_both_stores() {
-    let fleet = Fleet::new(GROUPS);
+    let fleet = Fleet::new();
     fleet.start().await;
-    fleet.release(&fleet.read_for(TTL).await).await;
+    let (notes, Stores { source, target, .. }) = (name("leasehold:reader-notes/job"), &fleet.stores);
+    for store in [source, target] {
+        assert_eq!(store.put(&notes, "k", b"v", Token::FIRST).await.expect("answered"), Fenced::Accepted);
+    }
     let are_kept = async || {
-        let here = fleet.stores.source.get(&name("leasehold:readers-closed/job"), "group").await;
-        let there = fleet.stores.target.get(&name("leasehold:migration:closed/job"), "group").await;
+        let (here, there) = (source.get(&notes, "k").await, target.get(&notes, "k").await);
         [here, there].map(|value| value.expect("answered").is_some())
     };
     assert_eq!(are_kept().await, [true; 2]);

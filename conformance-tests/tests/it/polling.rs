@@ -55,7 +55,9 @@ impl Setup {
                 profile.shared = leasehold_core::Declared::No;
                 (profile.name, profile.has_unqueued_waiters) = ("polling", true);
                 let mut first = first.lock().expect("not poisoned");
-                let first = first.get_or_insert_with(|| MemoryBackend::declaring(profile, context.clone()));
+                let first = first.get_or_insert_with(|| {
+                    MemoryBackend::declaring(profile, context.clone()).without_permits()
+                });
                 let backend =
                     Polling { memory: first.shared_with(context.clone()), context, setup: setup.clone() };
                 async { Ok(backend) }

@@ -35,17 +35,6 @@ fn delayed(ms: u64) -> Step {
 }
 
 #[test]
-fn slow_readers_do_not_pass_for_ones_that_overtook_the_writer() {
-    // A reader takes a slot before it asks for the name.
-    let before = |op: &str, name: &str| match op == "acquire" && name.contains("#reader-") {
-        true => delayed(150),
-        false => Step::Pass,
-    };
-    let setup = Setup { poll_delay: Duration::from_millis(900), ..Setup::with(before) };
-    assert_passes(setup.factory(), "shared/waiting_writer_stops_new_readers");
-}
-
-#[test]
 fn slow_grants_and_renewals_are_still_batched() {
     // One connection that serves 40 calls per second.
     let free_at = Mutex::new(Instant::now());

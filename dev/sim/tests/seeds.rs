@@ -115,6 +115,33 @@ fn locks_and_permits_of_one_name_take_turns() {
     }
 }
 
+/// Runs seeds of one long search.
+fn pass_rivals(offsets: &[u64]) {
+    for seed in offsets.iter().map(|offset| 179_955_401_000_000 + offset) {
+        passes(Scenario::Waiting, seed..seed + 1);
+    }
+}
+
+#[test]
+fn a_waiter_for_permits_keeps_its_place_while_locks_yield() {
+    pass_rivals(&[213_225, 271_106, 277_625]);
+}
+
+#[test]
+fn no_caller_passes_a_waiting_lock_by_changing_the_limit() {
+    pass_rivals(&[243_092, 258_801, 289_178, 300_028]);
+}
+
+#[test]
+fn readers_that_have_waited_for_permits_refuse_no_reader() {
+    pass_rivals(&[236_606, 270_082]);
+}
+
+#[test]
+fn a_waiter_that_a_lock_has_delayed_reads_the_permits_again() {
+    pass_rivals(&[245_138]);
+}
+
 #[test]
 fn waiting_locks_keep_no_limit_in_use() {
     for seed in [1_622, 2_251] {

@@ -8,7 +8,7 @@ use leasehold_core::{
     Settings, Watchdog,
 };
 
-use crate::support::{both_ways, exclusive_only, manual, name};
+use crate::support::{both_ways, manual, name};
 
 const S: Duration = Duration::from_secs(1);
 
@@ -69,21 +69,6 @@ async fn an_untold_revocation_forces_out_the_native_reader_with_that_lease() -> 
     assert_eq!(pending.look().await?, RevokeStanding::Ended);
     let left = client.holders(&name("n")).await?.holders;
     assert_eq!(left.iter().map(|holder| &holder.lease).collect::<Vec<_>>(), [&other.lease]);
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_slot_is_kept_for_the_groups_ttl_and_the_name_for_the_whole_time() -> Result<(), Error> {
-    let store = TestStore::new()?.exclusive_only();
-    let client = store.client();
-    let lock = client.lock("n").ttl(S * 30).shared();
-    let _readers = (lock.acquire().await?, lock.acquire().await?);
-    let holders = client.holders(&name("n")).await?.holders;
-    assert_eq!(client.force_out(&holders[..1], "alice", "test", S * 600).await?.1, S * 30);
-    assert_eq!(client.force_out(&holders[1..], "alice", "test", S * 600).await?.1, S * 600);
-    let seen = client.inspect(&name("n")).await?;
-    assert!(seen.holders.is_empty() && seen.free_in > Some(S * 500), "{seen:?}");
-    assert!(client.inspect(&holders[0].lease).await?.free_in <= Some(S * 30));
     Ok(())
 }
 
@@ -166,22 +151,6 @@ async fn a_release_reports_a_loss_whether_or_not_the_holder_has_noticed_it() -> 
             }
         }
     }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_group_is_ended_only_under_the_closing_lease() -> Result<(), Error> {
-    let watchdog = Watchdog::start()?;
-    let client = LeaseClient::new(exclusive_only(&watchdog), &watchdog);
-    let _reader = client.lock("n").shared().acquire().await?;
-    let holders = client.holders(&name("n")).await?.holders;
-    let began = watchdog.context().now();
-    let closing = AcquireRequest::new(name("leasehold:closing/n"), OwnerId::random(), S, began);
-    let _granted = client.backend().acquire(&closing).await?;
-    client.force_out(&holders, "alice", "test", S * 60).await.map(drop)?;
-    assert!(watchdog.context().now().since(began) >= S, "it waits for the other closer");
-    assert!(client.inspect(&name("n")).await?.holders.is_empty());
-    assert!(client.inspect(&closing.name).await?.holders.is_empty());
     Ok(())
 }
 

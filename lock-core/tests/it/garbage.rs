@@ -92,10 +92,8 @@ async fn single_use_names_of_every_primitive_leave_nothing() -> Result<(), Error
             assert!(client.forget_values(&name(&format!("fenced-{index}"))).await?);
         }
         let before = fenced(&client).await?;
-        // A native reader writes no fenced value.
-        let kinds = if client.profile().shared == Declared::Yes { 5 } else { 7 };
         assert!(
-            before.len() >= 20 * kinds && before.iter().all(|record| RecordKind::of(&name(record)).is_some())
+            before.len() >= 20 * 5 && before.iter().all(|record| RecordKind::of(&name(record)).is_some())
         );
         pass_a_day(&store).await?;
         let removed = tokio::spawn(async move { rival.collect_garbage().await }).await.unwrap()?;

@@ -12,7 +12,7 @@ use leasehold_core::{
 };
 
 use crate::moody::Moody;
-use crate::support::exclusive_only;
+use crate::support::without_permits;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 
@@ -66,7 +66,7 @@ async fn a_ttl_that_leaves_no_time_to_repeat_a_renewal_is_refused() {
 async fn a_reader_gets_time_for_its_many_round_trips() {
     let clock = ManualClock::new();
     let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
-    let (store, same_clock) = (Moody::over(exclusive_only(&watchdog)), clock.clone());
+    let (store, same_clock) = (Moody::over(without_permits(&watchdog)), clock.clone());
     *store.inspect.lock().expect("hook") = Some(Box::new(move |()| clock.advance(MS(300))));
     // Each call is within the operation timeout, but the two acquires of a reader are not.
     *store.acquire.lock().expect("hook") = Some(Box::new(move |_| same_clock.advance(MS(3_000))));

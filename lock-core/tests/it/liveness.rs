@@ -13,7 +13,7 @@ use leasehold_core::{
     async_trait, testing::TestStore,
 };
 
-use crate::support::{both_ways, exclusive_only, granted, manual, name};
+use crate::support::{both_ways, granted, manual, name, without_permits};
 
 const LIMIT: Duration = Duration::from_secs(20);
 
@@ -44,7 +44,7 @@ impl Faults {
     }
 
     fn emulating(watchdog: &Watchdog) -> Self {
-        Faults { inner: exclusive_only(watchdog), ..Faults::new(watchdog) }
+        Faults { inner: without_permits(watchdog), ..Faults::new(watchdog) }
     }
 
     async fn travel(&self) {
@@ -116,35 +116,6 @@ async fn until_queued(client: &LeaseClient) {
         }
     };
     tokio::time::timeout(LIMIT, queued).await.expect("the waiter queues");
-}
-
-#[tokio::test]
-async fn a_reader_whose_group_was_closed_under_it_queues_with_its_new_owner() -> Result<(), Error> {
-    let watchdog = Watchdog::start()?;
-    let (store, client, rival) = Faults::emulating(&watchdog).clients(&watchdog);
-    // Slot 0 needs no registration. While it is taken, the reader has to use one that does.
-    let (slot, first) = (rival.lock("n#reader-0").acquire().await?, rival.lock("n").acquire().await?);
-    let (tell, second) = tokio::sync::oneshot::channel();
-    let other = rival.clone();
-    *store.after_grant.lock().unwrap() = Some(Box::pin(async move {
-        slot.complete().await.unwrap();
-        other.lock("n").shared().try_run(async |_| ()).await.unwrap();
-        tell.send(other.lock("n").try_acquire().await.unwrap()).unwrap();
-    }));
-    let reader = client.lock("n").shared().wait(LIMIT);
-    let writers = async {
-        until_queued(&rival).await;
-        first.complete().await.unwrap();
-        let second = second.await.unwrap();
-        until_queued(&rival).await;
-        second.complete().await.unwrap();
-    };
-    let mut refused_when_free = 0;
-    let reading = reader.acquire_observed(|seen| refused_when_free += usize::from(seen.holder.is_none()));
-    let (read, ()) = tokio::join!(reading, writers);
-    read?.complete().await?;
-    assert_eq!(refused_when_free, 0, "the reader's own entry refused it");
-    Ok(())
 }
 
 #[tokio::test]

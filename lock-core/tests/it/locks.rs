@@ -10,7 +10,7 @@ use leasehold_core::{
     Token, Wait,
 };
 
-use crate::support::{PATIENCE, both_ways, exclusive_only, manual, name};
+use crate::support::{PATIENCE, both_ways, manual, name, without_permits};
 
 const S: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -72,16 +72,11 @@ async fn contention_within_a_client_is_not_blamed_on_reentry() -> Result<(), Err
     Ok(())
 }
 
-#[tokio::test]
-async fn debug_output_hides_the_owner_id_of_readers() -> Result<(), Error> {
-    let store = TestStore::new()?.exclusive_only();
-    let client = store.client();
-    let _reader = client.lock("n").shared().acquire().await?;
-    let seen = client.inspect(&name("n")).await?;
-    let (_, group) = seen.holders[0].info.meta().next().expect("the group's metadata");
-    let (owner, _) = group.split_once('/').expect("OWNER/TTL");
-    assert!(!format!("{seen:?}").contains(owner), "{seen:?}");
-    Ok(())
+#[test]
+fn output_hides_the_owner_id_that_readers_of_the_last_release_publish() {
+    let info = leasehold_core::HolderInfo::new("readers", [("leasehold.readers", "a1b2/30")]).expect("legal");
+    assert!(!format!("{info:?}").contains("a1b2"), "{info:?}");
+    assert_eq!(info.shown_meta().count(), 0);
 }
 
 #[tokio::test]
@@ -129,7 +124,7 @@ async fn readers_survive_a_lost_request_or_reply_at_every_call() -> Result<(), E
 }
 
 #[tokio::test]
-async fn a_forced_release_reaches_every_reader_and_spares_the_next_group() -> Result<(), Error> {
+async fn a_forced_release_reaches_every_reader_and_spares_the_next_ones() -> Result<(), Error> {
     for store in both_ways(manual) {
         let (client, reader) = (store.client(), store.client().lock("n").shared());
         let old = [reader.acquire().await?, reader.acquire().await?];
@@ -157,10 +152,10 @@ async fn a_forced_release_reaches_every_reader_and_spares_the_next_group() -> Re
 
 #[tokio::test]
 async fn a_gate_expires_as_soon_as_a_queue_entry() -> Result<(), Error> {
-    let store = TestStore::new()?.exclusive_only();
+    let store = TestStore::new()?.without_permits();
     let (client, lock) = (store.client(), store.client().lock("n").ttl(HOUR));
     for (holder, waiter, gate) in [
-        (lock.clone().shared(), lock.clone(), "leasehold:gate/n"),
+        (lock.clone().limit(1), lock.clone(), "leasehold:permit-gate/n"),
         (lock.clone().limit(1), lock.clone().limit(1), "leasehold:permit-gate/n"),
     ] {
         let held = holder.acquire().await?;
@@ -312,8 +307,8 @@ mod counted {
         for (memory, checks_rivals, [plain, permit, reader]) in [
             (native(), true, [2, 2, 2]),
             (native(), false, [3, 3, 3]),
-            (exclusive_only(&watchdog), true, [2, 5, 22]),
-            (exclusive_only(&watchdog), false, [3, 6, 22]),
+            (without_permits(&watchdog), true, [2, 5, 2]),
+            (without_permits(&watchdog), false, [3, 6, 3]),
         ] {
             let store = Arc::new(Counted(memory, AtomicUsize::new(0), checks_rivals));
             let client = LeaseClient::with_backend(Arc::<Counted>::clone(&store), &watchdog);
@@ -485,18 +480,5 @@ async fn a_limit_does_not_change_under_a_waiter() -> Result<(), Error> {
         waiting.await?.complete().await?;
         five.try_run(async |_| ()).await?;
     }
-    Ok(())
-}
-
-#[tokio::test]
-async fn a_fixed_read_lock_gets_its_whole_ttl_or_nothing() -> Result<(), Error> {
-    let client = TestStore::new()?.exclusive_only().client();
-    let short = client.lock("n").shared().ttl(S * 10).acquire().await?;
-    let fixed = client.lock("n").shared().settings(Settings::new().ttl(HOUR).fixed());
-    assert!(fixed.try_acquire().await.unwrap_err().is_held());
-    assert_eq!(client.lock("n").shared().ttl(HOUR).try_run(async |lease| lease.ttl()).await?, S * 10);
-    short.complete().await?;
-    assert_eq!(client.lock("n").shared().ttl(HOUR).try_run(async |lease| lease.ttl()).await?, HOUR);
-    assert_eq!(fixed.try_run(async |lease| lease.ttl()).await?, HOUR);
     Ok(())
 }

@@ -40,7 +40,7 @@ async fn waiters_keep_their_order_through_a_pause() -> Result<(), Error> {
 /// The gate's queue does not show how many permits an entry needs.
 #[tokio::test(start_paused = true)]
 async fn a_new_limit_lets_no_queued_waiter_pass_a_larger_one() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock().exclusive_only();
+    let store = TestStore::on_tokio_clock().without_permits();
     let client = store.client();
     client.set_limit(&name("n"), 0).await?;
     let lock = client.lock("n").limit(4);
@@ -64,7 +64,7 @@ async fn a_new_limit_lets_no_queued_waiter_pass_a_larger_one() -> Result<(), Err
 
 #[tokio::test(start_paused = true)]
 async fn a_waiter_that_fits_again_queues_behind_the_others() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock().exclusive_only();
+    let store = TestStore::on_tokio_clock().without_permits();
     let client = store.client();
     client.set_limit(&name("n"), 1).await?;
     let held = store.rival()?.lock("n").limit(4).acquire().await?;
@@ -171,7 +171,7 @@ async fn every_stored_form_of_a_limit_is_read_and_used() -> Result<(), Error> {
 
 #[tokio::test(start_paused = true)]
 async fn a_first_waiter_takes_its_lost_gate_again() -> Result<(), Error> {
-    let store = TestStore::on_tokio_clock().exclusive_only();
+    let store = TestStore::on_tokio_clock().without_permits();
     let (client, rival) = (store.client(), store.rival()?);
     for (holder, waiter, gate) in [
         (client.lock("n").limit(2), rival.lock("n").limit(2).permits(2), "leasehold:permit-gate/n"),

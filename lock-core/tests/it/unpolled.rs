@@ -12,7 +12,7 @@ use leasehold_core::{
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::support::{exclusive_only, name};
+use crate::support::{name, without_permits};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -87,7 +87,7 @@ impl LeaseBackend for Pooled {
 #[tokio::test(start_paused = true)]
 async fn a_refresh_finishes_after_its_wait_has_ended_or_was_cancelled() {
     let time = TestStore::on_tokio_clock();
-    let (context, store) = (time.watchdog().context(), Pooled::new(exclusive_only(time.watchdog()), SECOND));
+    let (context, store) = (time.watchdog().context(), Pooled::new(without_permits(time.watchdog()), SECOND));
     let request = AcquireRequest::new(name("n"), OwnerId::random(), SECOND * 30, context.now());
     for (remaining, limit) in [(SECOND * 5 / 2, SECOND * 10), (SECOND * 10, SECOND * 5 / 2)] {
         let entries = Arc::new(QueueEntries::default());
@@ -104,7 +104,7 @@ async fn the_acquire_of_a_gate_continues_during_an_attempt() {
     // Each round trip leaves the gate's acquire in another step when the attempts are due.
     for round_trip in (1..=15).map(|tenths| SECOND * tenths / 10) {
         let time = TestStore::on_tokio_clock();
-        let (memory, context) = (exclusive_only(time.watchdog()), time.watchdog().context());
+        let (memory, context) = (without_permits(time.watchdog()), time.watchdog().context());
         let pool = |store| LeaseClient::with_backend(store, time.watchdog()).lock("pool").limit(1);
         let near = || pool(Pooled::new(memory.shared_with(context.clone()), Duration::ZERO));
         let (held, first) = (near().acquire().await.expect("free"), near());

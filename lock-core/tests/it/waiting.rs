@@ -7,7 +7,7 @@ use leasehold_core::testing::TestStore;
 use leasehold_core::{LeaseClient, ManualClock, Settings, Wait, Watchdog};
 
 use crate::moody::Moody;
-use crate::support::{exclusive_only, granted, name};
+use crate::support::{granted, name, without_permits};
 
 #[tokio::test]
 async fn a_client_that_has_just_waited_queues_before_its_first_attempt() {
@@ -68,7 +68,7 @@ async fn an_outage_is_counted_from_its_first_failed_request_unless_that_spans_a_
     for (read, attempt, is_retried) in [(0, 5, false), (3, 5, false), (0, 9, true), (3, 9, true)] {
         let clock = ManualClock::new();
         let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
-        let store = Moody::over(exclusive_only(&watchdog));
+        let store = Moody::over(without_permits(&watchdog));
         let client = LeaseClient::with_backend(Arc::<Moody>::clone(&store), &watchdog);
         let takes = |seconds| {
             let (clock, once) = (clock.clone(), std::sync::Once::new());

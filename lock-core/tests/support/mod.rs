@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, BackendError, Declared, Effect, ErrorKind, Facets, Inspection, Lease,
-    LeaseBackend, LeaseName, MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal,
-    TryAcquire, Waiter, Watchdog, async_trait,
+    AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Inspection, Lease, LeaseBackend,
+    LeaseName, MemoryBackend, Profile, ReleaseRequest, Released, RenewAnswer, Renewal, TryAcquire, Waiter,
+    Watchdog, async_trait,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -24,14 +24,16 @@ pub(crate) fn name(text: &str) -> LeaseName {
     text.parse().expect("legal")
 }
 
-/// A memory backend with only exclusive leases, so that the client emulates readers and permits.
-pub(crate) fn exclusive_only(watchdog: &Watchdog) -> MemoryBackend {
-    MemoryBackend::declaring(MemoryBackend::PROFILE.with_shared(Declared::No), watchdog.context())
+/// A memory backend that grants no permits, so that the client emulates them.
+pub(crate) fn without_permits(watchdog: &Watchdog) -> MemoryBackend {
+    MemoryBackend::new(watchdog.context()).without_permits()
 }
 
-/// A store that grants readers and permits itself, and one for which the client emulates them.
+/// A store that grants permits itself, and one for which the client emulates them.
 pub(crate) fn both_ways(new: impl Fn() -> TestStore) -> impl Iterator<Item = TestStore> {
-    [false, true].into_iter().map(move |is_emulated| if is_emulated { new().exclusive_only() } else { new() })
+    [false, true]
+        .into_iter()
+        .map(move |is_emulated| if is_emulated { new().without_permits() } else { new() })
 }
 
 /// A store on a clock that only the test moves.

@@ -49,24 +49,6 @@ async fn no_reader_counts_on_a_carried_renewal_that_a_crash_would_undo() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_member_of_a_group_counts_on_a_renewal_that_a_crash_would_undo() {
-    let far = Far::queued(256);
-    let clients = join_all((0..4).map(|_| far.backend())).await;
-    let mut request = far.request();
-    request.is_joint = true;
-    granted(clients[0].acquire(&request).await).expect("free");
-    let mut renewal = Renewal::new(request.claim(), TTL, request.sent_at);
-    renewal.is_joint = true;
-    let renew = async |client: &RecordBackend| client.renew(std::slice::from_ref(&renewal)).await.remove(0);
-    let answers = join_all(clients.iter().map(renew)).await;
-    assert!(answers.iter().all(|it| matches!(it, Ok(RenewAnswer::Renewed { .. }))), "{answers:?}");
-
-    far.stall_the_flush();
-    let answers = join_all(clients.iter().map(renew)).await;
-    assert!(answers.iter().all(Result::is_err), "{answers:?}");
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_repeated_call_succeeds_only_once_the_first_try_is_flushed() {
     let mut far = Far::queued(256);
     far.options.can_list = true;

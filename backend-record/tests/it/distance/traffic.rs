@@ -50,12 +50,12 @@ async fn a_distant_reader_outlasts_near_ones_and_none_of_their_tries_is_refused(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_distant_reader_joins_the_groups_of_near_ones() {
+async fn a_distant_reader_joins_near_ones_without_a_queue() {
     outlasts(&mut Far::new(MS, 1), Lock::shared, TTL).await;
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_distant_reader_gets_in_although_each_group_ends_before_it_can_join() {
+async fn a_distant_reader_gets_in_although_near_ones_leave_before_it_can_join() {
     let (mut far, is_over) = (Far::new(MS, 1), Cell::new(false));
     let near = far.client().await.lock("doc").shared().ttl(SHORT_TTL * 2);
     far.detour = DISTANT;

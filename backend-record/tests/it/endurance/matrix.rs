@@ -64,7 +64,7 @@ fn with_emulated_permits() {
 }
 
 #[test]
-fn with_emulated_readers() {
+fn with_readers_and_no_queue() {
     pass(|| record(false), "/read_lock/");
 }
 

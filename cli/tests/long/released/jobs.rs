@@ -66,7 +66,7 @@ pub(super) fn differences(old: &Client<'_>, new: &Client<'_>) -> Vec<String> {
         job("keyed", &["--once-for", "v1.4"], &[]),
         job("steps", &["--steps", "close"], &[STEP]),
     ];
-    jobs.extend(old.has_readers().then(|| contended("shared", &["--shared"], &[])));
+    jobs.extend(old.shares_with_other_version().then(|| contended("shared", &["--shared"], &[])));
     let (new, mut found) = (&Client { env: &[NO_CLEAN_UP], ..new.clone() }, Vec::new());
     let old = &Client { env: &[NO_CLEAN_UP], ..old.clone() };
     for job in &jobs {

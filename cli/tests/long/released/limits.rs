@@ -11,7 +11,7 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if first.has_queue() {
         serves_in_order(first, second, &["--limit", "1"], &format!("{prefix}/permit-queue"));
     }
-    if first.has_readers() {
+    if first.shares_with_other_version() {
         tells_readers_apart(first, second, &format!("{prefix}/readers"));
     }
 }
@@ -68,10 +68,8 @@ fn tells_readers_apart(first: &Client<'_>, second: &Client<'_>, name: &str) {
     founder.exits(76);
 
     let writer = first.start(&[], name).refused();
-    if first.has_queue() {
-        second.wait_for_waiters(name, 1);
-        second.exits(75, &["run", "-n", "--shared", name, "true"]);
-    }
+    second.wait_for_waiters(name, 1);
+    second.exits(75, &["run", "-n", "--shared", name, "true"]);
     assert!(!writer.has_started(), "a writer beside a reader of {name}");
     end(joiner);
     assert!(end(writer) > token);

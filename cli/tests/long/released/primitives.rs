@@ -12,8 +12,10 @@ pub(super) fn check(first: &Client<'_>, second: &Client<'_>, prefix: &str) {
     if matches!(first.store(), "redis" | "postgres") {
         keeps_an_idle_queue(first, second, &format!("{prefix}/idle"));
     }
-    if first.has_readers() {
+    if first.shares_with_other_version() {
         shares_a_read_lock(first, second, &format!("{prefix}/read"));
+    } else if first.has_readers() {
+        readers_exclude_as_writers_do(first, second, &format!("{prefix}/read"));
     }
     shares_a_limit(first, second, &format!("{prefix}/limited"));
     shares_a_period(first, second, &format!("{prefix}/periodic"));
@@ -62,6 +64,18 @@ fn shares_a_read_lock(first: &Client<'_>, second: &Client<'_>, name: &str) {
     first.exits(75, &["run", "-n", name, "true"]);
     let read = end(later);
     assert!(first.token(&[], name) > read);
+}
+
+fn readers_exclude_as_writers_do(first: &Client<'_>, second: &Client<'_>, name: &str) {
+    let earlier = first.start(&["--shared"], name);
+    earlier.token();
+    for mode in ["-x", "--shared"] {
+        second.exits(75, &["run", "-n", mode, name, "true"]);
+    }
+    let later = second.start(&["--shared"], name).refused();
+    assert!(!later.has_started(), "readers of both versions hold {name}");
+    let read = end(earlier);
+    assert!(end(later) > read);
 }
 
 fn shares_a_limit(first: &Client<'_>, second: &Client<'_>, name: &str) {

@@ -11,10 +11,8 @@ pub(super) fn check(old: &Client<'_>, new: &Client<'_>) {
     gets_a_turn("busy", (old, &[]), (new, &[]));
     let permits = if old.has_queue() { "--permits=2" } else { "--permits=1" };
     gets_a_turn("busy-permits", (old, &["--limit=2", permits]), (new, &["--limit=2"]));
-    if old.has_readers() {
+    if old.shares_with_other_version() {
         gets_a_turn("busy-readers", (old, &["--shared"]), (new, &["--shared"]));
-    }
-    if old.has_readers() && old.has_queue() {
         gets_a_turn("busy-writers", (old, &["--shared"]), (new, &[]));
     }
 }
