@@ -1,5 +1,6 @@
 //! What the errors of the server and the driver mean.
 
+use leasehold_backend_common::net::{Schemes, tls_trouble};
 use leasehold_backend_common::one_line;
 use leasehold_core::ErrorKind;
 use leasehold_record::StoreError;
@@ -9,19 +10,7 @@ pub(crate) const NO_SUCH_TABLE: u16 = 1146;
 /// A changed row, a duplicate key and a deadlock. The server has rolled the statement back.
 pub(crate) const CONFLICTS: [u16; 3] = [1020, 1062, 1213];
 
-/// The TLS library's words for a handshake that the settings of the two sides rule out.
-const TLS_MISMATCHES: &[&str] = &[
-    "certificate",
-    "Certificate",
-    "UnknownCA",
-    "AccessDenied",
-    "DecryptError",
-    "HandshakeFailure",
-    "IllegalParameter",
-    "InsufficientSecurity",
-    "ProtocolVersion",
-    "incompatible",
-];
+const SCHEMES: Schemes = Schemes { plain: "mysql://", tls: "mysql://" };
 
 pub(crate) fn number(error: &sqlx::Error) -> Option<u16> {
     Some(error.as_database_error()?.try_downcast_ref::<MySqlDatabaseError>()?.number())
@@ -118,8 +107,9 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
                 "TLS failed ({error}): give the server's CA in tls_ca and use the name in its certificate, or choose \
                  another sslmode"
             );
+            // The shared advice names schemes, whereas sslmode selects TLS here.
             let is_permanent = matches!(error, sqlx::Error::Tls(_))
-                || TLS_MISMATCHES.iter().any(|words| error.to_string().contains(words));
+                || tls_trouble(&error, SCHEMES).is_some_and(|(kind, _)| kind != ErrorKind::Unavailable);
             let kind = if is_permanent { ErrorKind::ConfigInvalid } else { ErrorKind::Unavailable };
             return StoreError::refused(kind, message);
         }
@@ -134,16 +124,19 @@ pub(crate) fn of_login(error: sqlx::Error) -> StoreError {
 
 #[cfg(test)]
 mod tests {
+    use leasehold_backend_common::rustls::{AlertDescription, CertificateError, Error};
+
     use super::*;
 
     #[test]
     fn only_listed_tls_errors_are_permanent() {
-        for (words, kind) in [
-            ("invalid peer certificate: UnknownIssuer", "ConfigInvalid"),
-            ("received fatal alert: ProtocolVersion", "ConfigInvalid"),
-            ("received fatal alert: InternalError", "Unavailable"),
+        for (cause, kind) in [
+            (Error::InvalidCertificate(CertificateError::UnknownIssuer), "ConfigInvalid"),
+            (Error::AlertReceived(AlertDescription::ProtocolVersion), "ConfigInvalid"),
+            (Error::AlertReceived(AlertDescription::CertificateRequired), "ConfigInvalid"),
+            (Error::AlertReceived(AlertDescription::InternalError), "Unavailable"),
         ] {
-            let error = of_login(std::io::Error::new(std::io::ErrorKind::InvalidData, words).into());
+            let error = of_login(std::io::Error::new(std::io::ErrorKind::InvalidData, cause).into());
             assert!(format!("{error:?}").starts_with(kind), "{error:?}");
         }
     }
