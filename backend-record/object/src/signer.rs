@@ -7,6 +7,7 @@ use leasehold_backend_common::{ConfigError, Secret};
 use leasehold_core::{BackendContext, ErrorKind};
 use leasehold_record::{StoreError, async_trait};
 use object_store::CredentialProvider;
+use parking_lot::Mutex;
 
 use crate::role::{Provider, Role};
 use crate::transport::{Reply, Transport};
@@ -29,8 +30,7 @@ impl<K: fmt::Debug + Send + Sync + 'static> Signer<K> {
         parse: impl Fn(&str) -> Result<K, ConfigError> + Send + Sync + 'static,
         context: &BackendContext,
     ) -> Result<Self, ConfigError> {
-        let first = Arc::new(parse(secret.expose())?);
-        let stored = Stored { secret: secret.clone(), parse: Box::new(parse), first };
+        let stored = Stored::new(secret, Box::new(parse))?;
         Ok(Signer::renewed(Arc::new(stored), None, context))
     }
 
@@ -78,7 +78,23 @@ struct Stored<K> {
     secret: Secret,
     parse: Parse<K>,
     /// Stands in while the file is malformed.
-    first: Arc<K>,
+    last_good: Mutex<Arc<K>>,
+}
+
+impl<K> Stored<K> {
+    fn new(secret: &Secret, parse: Parse<K>) -> Result<Self, ConfigError> {
+        let last_good = Mutex::new(Arc::new(parse(secret.expose())?));
+        Ok(Stored { secret: secret.clone(), parse, last_good })
+    }
+
+    fn current(&self) -> Arc<K> {
+        // Locked before the read, so that an older read cannot replace a newer one.
+        let mut last_good = self.last_good.lock();
+        if let Ok(keys) = (self.parse)(self.secret.current().expose()) {
+            *last_good = Arc::new(keys);
+        }
+        Arc::clone(&last_good)
+    }
 }
 
 impl<K> fmt::Debug for Stored<K> {
@@ -92,6 +108,32 @@ impl<K: Send + Sync> CredentialProvider for Stored<K> {
     type Credential = K;
 
     async fn get_credential(&self) -> object_store::Result<Arc<K>> {
-        Ok((self.parse)(self.secret.current().expose()).map_or_else(|_| Arc::clone(&self.first), Arc::new))
+        Ok(self.current())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use leasehold_backend_common::Params;
+
+    use super::*;
+
+    const PARAMS: Params = Params::new("test", &["key_file"]);
+
+    #[test]
+    fn a_malformed_file_leaves_the_last_good_keys() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        let write = |text: &str| std::fs::write(file.path(), text).expect("written");
+        write("1");
+        let path = file.path().to_str().expect("UTF-8");
+        let param = PARAMS.read([("key_file", path)]).next().expect("one parameter").expect("a known name");
+        let parse = |text: &str| text.parse::<u32>().map_err(|_| PARAMS.bad_value("key_file", "a number"));
+        let stored =
+            Stored::new(&param.password_file().expect("read"), Box::new(parse)).expect("well-formed");
+
+        for (text, keys) in [("malformed", 1), ("2", 2), ("malformed", 2), ("3", 3)] {
+            write(text);
+            assert_eq!(*stored.current(), keys, "{text}");
+        }
     }
 }
