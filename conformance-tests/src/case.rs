@@ -27,6 +27,7 @@ pub struct Case {
 
 /// An optional capability that a case requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Need {
     /// [`leasehold_core::LeaseAdmin`].
     Admin,
@@ -46,65 +47,106 @@ pub enum Need {
     Link,
     /// A fault hook.
     Fault(Fault),
+    /// One of the constants, such as [`Need::STALL`].
+    Other(OtherNeed),
+}
+
+/// A requirement that only a constant of [`Need`] can name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OtherNeed(Kind);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Stall,
+    Hosts,
+    SystemClock,
+    Isolated,
+    Movable,
+    Member,
+    Audit,
+    Examine,
+    Observe,
+    Waiters,
+    Convert,
+    Fifo,
+    Permits,
+    NativeReaders,
+    ReaderList,
+    KeptReaders,
+    Failover,
+    LostWrites,
+    NewCredentials,
+    Throttled,
+    UnknownError,
+    Backoff,
+    Readers,
+    Jitter,
+    Size,
+    Denial,
+    Throttling,
+    BlockedWrites,
+    Restart,
+    Durable,
+    Full,
 }
 
 impl Need {
     /// A client can be stalled at any request: [`Harness::over_tcp`] or [`Harness::gated`].
-    pub const STALL: Need = Need::Fault(Fault::Stall);
+    pub const STALL: Need = Need::Other(OtherNeed(Kind::Stall));
     /// Clients can be on different hosts: [`Harness::spans_hosts`].
-    pub const HOSTS: Need = Need::Fault(Fault::Hosts);
+    pub const HOSTS: Need = Need::Other(OtherNeed(Kind::Hosts));
     /// The suite can shift the system clock of one client in this program.
-    pub const SYSTEM_CLOCK: Need = Need::Fault(Fault::SystemClock);
+    pub const SYSTEM_CLOCK: Need = Need::Other(OtherNeed(Kind::SystemClock));
     /// A namespace that the case may ruin: [`Harness::isolated`].
-    pub const ISOLATED: Need = Need::Fault(Fault::Isolated);
+    pub const ISOLATED: Need = Need::Other(OtherNeed(Kind::Isolated));
     /// [`leasehold_core::migrate::Movable`].
-    pub const MOVABLE: Need = Need::Fault(Fault::Movable);
+    pub const MOVABLE: Need = Need::Other(OtherNeed(Kind::Movable));
     /// [`leasehold_core::backend::Member`].
-    pub const MEMBER: Need = Need::Fault(Fault::Member);
+    pub const MEMBER: Need = Need::Other(OtherNeed(Kind::Member));
     /// [`leasehold_core::AuditLog`].
-    pub const AUDIT: Need = Need::Fault(Fault::Audit);
+    pub const AUDIT: Need = Need::Other(OtherNeed(Kind::Audit));
     /// [`leasehold_core::Examine`].
-    pub const EXAMINE: Need = Need::Fault(Fault::Examine);
+    pub const EXAMINE: Need = Need::Other(OtherNeed(Kind::Examine));
     /// [`leasehold_core::Observe`].
-    pub const OBSERVE: Need = Need::Fault(Fault::Observe);
+    pub const OBSERVE: Need = Need::Other(OtherNeed(Kind::Observe));
     /// [`leasehold_core::backend::ListWaiters`].
-    pub const WAITERS: Need = Need::Fault(Fault::Waiters);
+    pub const WAITERS: Need = Need::Other(OtherNeed(Kind::Waiters));
     /// [`leasehold_core::Convert`].
-    pub const CONVERT: Need = Need::Fault(Fault::Convert);
+    pub const CONVERT: Need = Need::Other(OtherNeed(Kind::Convert));
     /// Waiters are served [in order](leasehold_core::Order::Fifo).
-    pub const FIFO: Need = Need::Fault(Fault::Fifo);
+    pub const FIFO: Need = Need::Other(OtherNeed(Kind::Fifo));
     /// The store [grants permits](leasehold_core::Facets::grants_permits).
-    pub const PERMITS: Need = Need::Fault(Fault::Permits);
+    pub const PERMITS: Need = Need::Other(OtherNeed(Kind::Permits));
     /// [`Profile::shared`], with the order and the TTLs that it implies.
-    pub const NATIVE_READERS: Need = Need::Fault(Fault::NativeReaders);
+    pub const NATIVE_READERS: Need = Need::Other(OtherNeed(Kind::NativeReaders));
     /// [`Need::NATIVE_READERS`] and [`Profile::joint_renewal`]: the store follows [`leasehold_core::ReaderList`].
-    pub const READER_LIST: Need = Need::Fault(Fault::ReaderList);
+    pub const READER_LIST: Need = Need::Other(OtherNeed(Kind::ReaderList));
     /// [`Need::NATIVE_READERS`] and [`Profile::reader_keep_for`].
-    pub(crate) const KEPT_READERS: Need = Need::Fault(Fault::KeptReaders);
+    pub(crate) const KEPT_READERS: Need = Need::Other(OtherNeed(Kind::KeptReaders));
     /// The store declares [`Durability::Replicated`], and the harness has a [replica set](Harness::replica_set).
-    pub const FAILOVER: Need = Need::Fault(Fault::Failover);
+    pub const FAILOVER: Need = Need::Other(OtherNeed(Kind::Failover));
     /// The harness has a [server that loses its last writes](Harness::lossy_server).
-    pub const LOST_WRITES: Need = Need::Fault(Fault::LostWrites);
+    pub const LOST_WRITES: Need = Need::Other(OtherNeed(Kind::LostWrites));
     /// The harness has a [server](Harness::troubled_server) for [`Trouble::NewCredentials`].
-    pub const NEW_CREDENTIALS: Need = Need::Fault(Fault::NewCredentials);
+    pub const NEW_CREDENTIALS: Need = Need::Other(OtherNeed(Kind::NewCredentials));
     /// The harness has a [server](Harness::troubled_server) for [`Trouble::Throttling`].
-    pub const THROTTLED: Need = Need::Fault(Fault::Throttled);
+    pub const THROTTLED: Need = Need::Other(OtherNeed(Kind::Throttled));
     /// The harness has a [server](Harness::troubled_server) for [`Trouble::UnknownError`].
-    pub const UNKNOWN_ERROR: Need = Need::Fault(Fault::UnknownError);
+    pub const UNKNOWN_ERROR: Need = Need::Other(OtherNeed(Kind::UnknownError));
     /// A harness of this repository, or one that [declares backoff](crate::OverTcp::reconnects_with_backoff).
-    pub(crate) const BACKOFF: Need = Need::Fault(Fault::Backoff);
+    pub(crate) const BACKOFF: Need = Need::Other(OtherNeed(Kind::Backoff));
     /// The store has shared locks, native or emulated.
-    pub(crate) const READERS: Need = Need::Fault(Fault::Readers);
+    pub(crate) const READERS: Need = Need::Other(OtherNeed(Kind::Readers));
 
     // Of the endurance group.
-    pub(crate) const JITTER: Need = Need::Fault(Fault::Jitter);
-    pub(crate) const SIZE: Need = Need::Fault(Fault::Size);
-    pub(crate) const DENIAL: Need = Need::Fault(Fault::Denial);
-    pub(crate) const THROTTLING: Need = Need::Fault(Fault::Throttling);
-    pub(crate) const BLOCKED_WRITES: Need = Need::Fault(Fault::BlockedWrites);
-    pub(crate) const RESTART: Need = Need::Fault(Fault::Restart);
-    pub(crate) const DURABLE: Need = Need::Fault(Fault::Durable);
-    pub(crate) const FULL: Need = Need::Fault(Fault::Full);
+    pub(crate) const JITTER: Need = Need::Other(OtherNeed(Kind::Jitter));
+    pub(crate) const SIZE: Need = Need::Other(OtherNeed(Kind::Size));
+    pub(crate) const DENIAL: Need = Need::Other(OtherNeed(Kind::Denial));
+    pub(crate) const THROTTLING: Need = Need::Other(OtherNeed(Kind::Throttling));
+    pub(crate) const BLOCKED_WRITES: Need = Need::Other(OtherNeed(Kind::BlockedWrites));
+    pub(crate) const RESTART: Need = Need::Other(OtherNeed(Kind::Restart));
+    pub(crate) const DURABLE: Need = Need::Other(OtherNeed(Kind::Durable));
+    pub(crate) const FULL: Need = Need::Other(OtherNeed(Kind::Full));
 
     /// Checks whether the store meets this requirement.
     ///

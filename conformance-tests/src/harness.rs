@@ -209,69 +209,6 @@ pub enum Fault {
     /// The store applies the next acquire, renewal or release of one name, but the response never reaches the
     /// backend, as if the connection broke.
     LoseNextReply,
-    // The rest stand for the constants of `Need`, which is exhaustive and cannot get new variants. No injector sees them.
-    #[doc(hidden)]
-    Stall,
-    #[doc(hidden)]
-    Hosts,
-    #[doc(hidden)]
-    SystemClock,
-    #[doc(hidden)]
-    Isolated,
-    #[doc(hidden)]
-    Movable,
-    #[doc(hidden)]
-    Member,
-    #[doc(hidden)]
-    Audit,
-    #[doc(hidden)]
-    Examine,
-    #[doc(hidden)]
-    Observe,
-    #[doc(hidden)]
-    Convert,
-    #[doc(hidden)]
-    Fifo,
-    #[doc(hidden)]
-    Readers,
-    #[doc(hidden)]
-    Jitter,
-    #[doc(hidden)]
-    Size,
-    #[doc(hidden)]
-    Denial,
-    #[doc(hidden)]
-    Throttling,
-    #[doc(hidden)]
-    BlockedWrites,
-    #[doc(hidden)]
-    Restart,
-    #[doc(hidden)]
-    NativeReaders,
-    #[doc(hidden)]
-    ReaderList,
-    #[doc(hidden)]
-    KeptReaders,
-    #[doc(hidden)]
-    Permits,
-    #[doc(hidden)]
-    Full,
-    #[doc(hidden)]
-    Waiters,
-    #[doc(hidden)]
-    Failover,
-    #[doc(hidden)]
-    Backoff,
-    #[doc(hidden)]
-    Durable,
-    #[doc(hidden)]
-    LostWrites,
-    #[doc(hidden)]
-    NewCredentials,
-    #[doc(hidden)]
-    Throttled,
-    #[doc(hidden)]
-    UnknownError,
 }
 
 /// Injects faults into a store.

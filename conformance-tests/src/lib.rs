@@ -43,7 +43,7 @@ mod trouble;
 mod valve;
 
 pub use bench::Bench;
-pub use case::{Case, CaseFuture, Need};
+pub use case::{Case, CaseFuture, Need, OtherNeed};
 pub use failure::{Failed, FailureKind};
 pub use faulty::{Fate, Faulty, LogEntry, Op};
 pub use gate::Gate;
