@@ -82,20 +82,17 @@ impl Errors {
     }
 
     /// Others kept changing what the call had read, so each of its writes did nothing: [`ErrorKind::Unavailable`].
-    #[doc(hidden)]
     pub fn busy(self, op: &'static str) -> BackendError {
         let message = "the transaction kept conflicting with concurrent updates; nothing was changed";
         self.refused(op, ErrorKind::Unavailable, message)
     }
 
     /// No larger token exists, so nothing was granted: [`ErrorKind::TokenRegression`].
-    #[doc(hidden)]
     pub fn exhausted(self, op: &'static str) -> BackendError {
         self.refused(op, ErrorKind::TokenRegression, TokenError::NativeExhausted.to_string())
     }
 
     /// `what` was read, and leasehold did not write it: [`ErrorKind::Corrupt`]. `item` is the store's word for it.
-    #[doc(hidden)]
     pub fn corrupt(self, op: &'static str, what: &str, item: &str) -> BackendError {
         let message = format!(
             "the {what} holds something that leasehold did not write, or a newer version did; it was left as \

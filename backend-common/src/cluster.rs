@@ -4,7 +4,6 @@
 /// fields with their defaults, and defines the constant `PORT`.
 ///
 /// This is a macro because each store's configuration is a public type of its own, with public fields.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! cluster_config {
     (

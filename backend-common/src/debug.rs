@@ -1,7 +1,6 @@
 //! `Debug` for a backend's inner types, whose other fields may hold secrets or owner IDs (I12).
 
 /// Implements `Debug` with one field: `debug_one_field!(Waiter, name = request.name)`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! debug_one_field {
     ($name:ident, $label:ident = $($value:tt)+) => {

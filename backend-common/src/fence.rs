@@ -31,7 +31,6 @@ impl Change {
 /// `get_fenced` and `list_fenced`. Keys and values of an invalid size never reach them in a write. A third argument names the
 /// method that implements `get_or_put`, a fourth that for `overlaps_reads` on a pool of connections, and one after a semicolon
 /// that for `get_after_grant`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! fenced_store {
     ($backend:ty, $scheme:expr $(, $get_or_put:ident $(, $overlaps_reads:ident)?)? $(; $get_after_grant:ident)?) => {

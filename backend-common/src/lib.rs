@@ -54,55 +54,41 @@
 //! * Two crypto providers in one program: [`net::crypto_provider`] selects one, and installs no process-wide default.
 
 mod answer;
-#[doc(hidden)]
 pub mod call;
 mod cluster;
-#[doc(hidden)]
 pub mod combine;
 mod contended;
 mod debug;
 pub mod descriptor;
-#[doc(hidden)]
 pub mod dialect;
 mod error;
 pub mod examine;
-#[doc(hidden)]
 pub mod fence;
 mod file;
 mod flag;
 #[cfg(feature = "net")]
-#[doc(hidden)]
 pub mod listen;
 #[cfg(feature = "net")]
 pub mod net;
 mod pace;
 mod params;
 mod pauses;
-#[doc(hidden)]
 pub mod per_runtime;
 pub mod promises;
 #[cfg(feature = "net")]
-#[doc(hidden)]
 pub mod queue_waiter;
-#[doc(hidden)]
 pub mod reconnect;
-#[doc(hidden)]
 pub mod records;
-#[doc(hidden)]
 pub mod renewals;
-#[doc(hidden)]
 pub mod room;
 mod secret;
 mod server_clock;
 mod stamp;
 mod suggest;
-#[doc(hidden)]
 pub mod task;
 pub mod timeout;
 mod tls;
-#[doc(hidden)]
 pub mod turns;
-#[doc(hidden)]
 pub mod validate;
 
 pub use answer::{Does, Errors, one_line};
@@ -110,14 +96,11 @@ pub use contended::Contended;
 pub use error::ConfigError;
 pub use file::read_limited;
 pub use flag::{Flag, Raised};
-#[doc(hidden)]
 pub use pace::Pace;
-#[doc(hidden)]
 pub use params::boolean;
 pub use params::{Param, Params};
 pub use pauses::Pauses;
 pub use secret::{Secret, WithoutSecret};
-#[doc(hidden)]
 pub use server_clock::ServerClock;
 pub use stamp::Stamp;
 pub use suggest::did_you_mean;

@@ -107,13 +107,11 @@ impl Params {
     }
 
     /// As [`Params::check_timeout`], for `connect_timeout` and `op_timeout`.
-    #[doc(hidden)]
     pub fn check_timeouts(&self, connect: Duration, op: Duration) -> Result<(), ConfigError> {
         self.check_timeout("connect_timeout", connect).and(self.check_timeout("op_timeout", op))
     }
 
     /// Rejects a list of hosts that is empty, is longer than `max` or has an empty name. `why` says what to write.
-    #[doc(hidden)]
     pub fn check_hosts<'a>(
         &self,
         mut hosts: impl ExactSizeIterator<Item = &'a str>,

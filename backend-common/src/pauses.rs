@@ -29,7 +29,6 @@ impl Default for Pauses {
 
 impl Pauses {
     /// A backoff that doubles from `first` to `longest`, for at most ten doublings.
-    #[doc(hidden)]
     pub const fn between(first: Duration, longest: Duration) -> Self {
         Pauses { first, longest: AtomicU64::new(longest.as_micros() as u64) }
     }

@@ -77,7 +77,6 @@ impl EtcdBackend {
     }
 
     /// How many calls were made so far, and how many connections.
-    #[doc(hidden)]
     pub fn counters(&self) -> (u64, u64) {
         (self.store.link.calls(), self.store.link.members.made())
     }

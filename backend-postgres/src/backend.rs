@@ -111,7 +111,6 @@ impl PostgresBackend {
     }
 
     /// The request and connection counters.
-    #[doc(hidden)]
     pub fn counters(&self) -> Counters {
         self.store.counters()
     }

@@ -50,8 +50,8 @@ const TRIES_MAX: u32 = 5;
 const UNPREPARED_MAX: u64 = 6;
 
 /// Request and connection counters, for tests and benchmarks.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Counters {
     /// Statements for calls of the backend's traits.
     pub statements: u64,

@@ -69,8 +69,11 @@ impl RecordBackend {
         Ok(RecordBackend(Arc::new(client)))
     }
 
-    /// As [`RecordBackend::connect`], but each connection is opened by the first call that needs it. For simulations.
-    #[doc(hidden)]
+    /// A backend for a simulated store, which sends nothing before its first call. Use [`RecordBackend::connect`] for a real
+    /// one: this neither prepares the store, nor checks it, nor asks for its guarantees.
+    ///
+    /// # Errors
+    /// [`ErrorKind::ConfigInvalid`] if `options` are invalid.
     pub fn lazy<S, F>(
         options: Options,
         context: BackendContext,

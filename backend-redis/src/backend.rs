@@ -113,7 +113,6 @@ impl RedisBackend {
     }
 
     /// The request and connection counters.
-    #[doc(hidden)]
     pub fn counters(&self) -> Counters {
         self.store.counters()
     }

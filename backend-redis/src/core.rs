@@ -56,8 +56,8 @@ const REPLICATED_WITHIN: Duration = Duration::from_millis(500);
 const DROP_EVERY: Duration = Duration::from_secs(2);
 
 /// Request and connection counters, for tests and benchmarks.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Counters {
     /// Requests for calls of the backend's traits.
     pub requests: u64,

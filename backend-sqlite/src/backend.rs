@@ -13,7 +13,6 @@ use leasehold_core::{
 };
 
 use crate::core::{Counters, Store};
-use crate::lease::upkeep;
 use crate::wait::queue::Queues;
 use crate::wait::waiter::SqliteWaiter;
 use crate::{SCHEME, SqliteConfig};
@@ -89,15 +88,8 @@ impl SqliteBackend {
     }
 
     /// How many statements were sent so far.
-    #[doc(hidden)]
     pub fn counters(&self) -> Counters {
         self.store.counters()
-    }
-
-    /// Deletes the rows that are not held.
-    #[doc(hidden)]
-    pub async fn collect(&self) -> Result<(), BackendError> {
-        upkeep::collect_all(&self.store).await.map(drop)
     }
 
     /// The id of the clock that rows are dated by.

@@ -50,8 +50,8 @@ const LOOK_GOOD_FOR: Duration = Duration::from_millis(1);
 const OPENINGS_MAX: usize = 8;
 
 /// How many statements were sent, for tests and measurements.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Counters {
     /// For calls of the backend's traits. A reader's transaction counts as one.
     pub calls: u64,

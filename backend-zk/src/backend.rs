@@ -71,7 +71,6 @@ impl ZkBackend {
     }
 
     /// How many calls were made so far, and how many sessions.
-    #[doc(hidden)]
     pub fn counters(&self) -> (u64, u64) {
         self.store.link.counters()
     }

@@ -19,12 +19,10 @@ use futures_util::FutureExt as _;
 use leasehold_core::{BackendContext, BackendError, Effect};
 use tokio_rustls::rustls::pki_types::ServerName;
 
-#[doc(hidden)]
 pub use dial::{NEXT_AFTER, staggered};
 pub use provider::{crypto_provider, install_crypto_provider};
 pub use stream::Stream;
 pub use trouble::{Schemes, tls_trouble};
-#[doc(hidden)]
 pub use verifier::Verifier;
 
 use crate::{ConfigError, Params, TlsConfig};

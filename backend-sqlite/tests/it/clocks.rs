@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use leasehold_core::{Attempt, LeaseBackend, LeaseClient, LostCause, Page, RenewAnswer};
+use leasehold_core::{Attempt, LeaseAdmin, LeaseBackend, LeaseClient, LostCause, Page, RenewAnswer};
 use leasehold_testkit::{needs, test_name};
 
 use crate::support::*;
@@ -123,7 +123,7 @@ async fn kept_names_and_sightings_of_other_clocks_are_handled_and_collected() {
     }
     let mut raw = fixture.raw().await;
     let (left, _) = until("collected", Duration::from_secs(30), async || {
-        fixture.backend.collect().await.expect("collected");
+        fixture.backend.collect_garbage().await.expect("collected");
         let left: i64 = sqlx::query_scalar(
             "SELECT (SELECT count(*) FROM leasehold_leases WHERE name LIKE 'left behind/%')
                   + (SELECT count(*) FROM leasehold_sightings)",

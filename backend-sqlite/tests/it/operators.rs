@@ -106,7 +106,7 @@ async fn a_floor_that_cannot_be_read_stops_every_grant() {
         assert_bad_floor(&backend.raise_epoch().await.expect_err("not known"), damage);
         // What is held goes on, and no row is collected: its token would be forgotten.
         assert!(matches!(renew(backend, &held).await, RenewAnswer::Renewed { .. }), "{damage}");
-        backend.collect().await.expect("collected");
+        backend.collect_garbage().await.expect("collected");
         let rows: i64 = sqlx::query_scalar("SELECT count(*) FROM leasehold_leases")
             .fetch_one(&mut raw)
             .await

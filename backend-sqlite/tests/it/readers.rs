@@ -101,7 +101,7 @@ async fn each_forced_reader_learns_its_operator_also_after_a_clean_up() {
     force(backend, &first, "ann").await;
     assert_eq!(holders(backend).await, [second.owner.fingerprint()]);
     force(backend, &second, "bob").await;
-    backend.collect().await.expect("collected");
+    backend.collect_garbage().await.expect("collected");
     grant(backend, "n", TTL).await;
     assert_revoked(backend, &first, "ann").await;
     assert_revoked(backend, &second, "bob").await;

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use leasehold_core::backend::ListWaiters as _;
 use leasehold_core::{
-    Clock as _, HoldMode, HolderInfo, LeaseBackend as _, ManualClock, Mode, Waiter, WaiterView, Watchdog,
+    Clock as _, HoldMode, HolderInfo, LeaseAdmin as _, LeaseBackend as _, ManualClock, Mode, Waiter,
+    WaiterView, Watchdog,
 };
 use leasehold_sqlite::SqliteBackend;
 
@@ -63,7 +64,7 @@ async fn a_killed_waiter_leaves_nothing() {
     for (pause, rows) in [(7, 1), (60, 0)] {
         clock.advance(Duration::from_secs(pause));
         assert_eq!(list(backend).await, []);
-        backend.collect().await.expect("collected");
+        backend.collect_garbage().await.expect("collected");
         let count = sqlx::query_scalar::<_, i64>("SELECT count(*) FROM leasehold_waiters");
         assert_eq!(count.fetch_one(&mut raw).await.expect("counted"), rows);
     }

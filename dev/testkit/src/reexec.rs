@@ -39,7 +39,6 @@ macro_rules! own_process {
 ///
 /// # Panics
 /// When the test fails in the child, or the child did not run it.
-#[doc(hidden)]
 #[track_caller]
 pub fn is_own_process(function: &str) -> bool {
     if let Some(began) = std::env::var_os(BEGAN) {
