@@ -8,7 +8,7 @@ use etcd_client::{
     TxnOpResponse,
 };
 use leasehold_backend_common::call::Call;
-use leasehold_core::migrate::moves_seal;
+use leasehold_core::backend::moves_seal;
 use leasehold_core::{
     BackendError, ErrorKind, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token,
     async_trait,

@@ -4,7 +4,7 @@
 //! compares the base.
 
 use etcd_client::{GetOptions, KeyValue};
-use leasehold_core::migrate::{Movable, NameStream, paged_names};
+use leasehold_core::backend::{Movable, NameStream, paged_names};
 use leasehold_core::{BackendError, Page, async_trait};
 
 use crate::backend::EtcdBackend;

@@ -1,7 +1,6 @@
 //! What a migration asks of a namespace. The floor is that of both modes, so that both are sealed by it.
 
-use leasehold_core::backend::Member as _;
-use leasehold_core::migrate::{Movable, NameStream, paged_names};
+use leasehold_core::backend::{Member as _, Movable, NameStream, paged_names};
 use leasehold_core::{BackendError, Page, Token, async_trait};
 
 use crate::backend::PostgresBackend;

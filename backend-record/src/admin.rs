@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{TryStreamExt, stream};
-use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::backend::{Movable, NameStream};
 use leasehold_core::{
     BackendError, ErrorKind, Examine, Finding, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page,
     RecordKind, Released, Removal, Thoroughness, Token, Verification, async_trait,

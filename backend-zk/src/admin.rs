@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use leasehold_core::migrate::moves_seal;
+use leasehold_core::backend::moves_seal;
 use leasehold_core::{
     BackendError, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page, Released, Token, async_trait,
 };

@@ -5,8 +5,7 @@ use std::ops::Bound;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use leasehold_core::backend::{StoreClock, Sweep, SweepPage};
-use leasehold_core::migrate::Movable;
+use leasehold_core::backend::{Movable, StoreClock, Sweep, SweepPage};
 use leasehold_core::{BackendError, LeaseName, async_trait};
 use zookeeper_client::CreateMode;
 

@@ -4,7 +4,7 @@
 //! its node was made.
 
 use futures_util::{TryFutureExt, stream};
-use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::backend::{Movable, NameStream};
 use leasehold_core::{BackendError, LeaseName, async_trait};
 
 use crate::backend::ZkBackend;

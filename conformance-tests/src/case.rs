@@ -57,7 +57,7 @@ impl Need {
     pub const SYSTEM_CLOCK: Need = Need::Fault(Fault::SystemClock);
     /// A namespace that the case may ruin: [`Harness::isolated`].
     pub const ISOLATED: Need = Need::Fault(Fault::Isolated);
-    /// [`leasehold_core::migrate::Movable`].
+    /// [`leasehold_core::backend::Movable`].
     pub const MOVABLE: Need = Need::Fault(Fault::Movable);
     /// [`leasehold_core::backend::Member`].
     pub const MEMBER: Need = Need::Fault(Fault::Member);

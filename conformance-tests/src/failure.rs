@@ -7,11 +7,11 @@ use std::io;
 use std::panic::Location;
 
 use leasehold_core::Error as LockError;
-use leasehold_core::migrate::MigrationError;
 use leasehold_core::{
     AcquireError, BackendError, EndReason, ErrorKind, LeaseName, LeaseOver, LeaseState, LostCause,
     RenewError, RevokeError, RunError, SettingsError, StepError,
 };
+use leasehold_migrate::MigrationError;
 use tokio::time::error::Elapsed;
 
 use crate::Bench;

@@ -2,7 +2,7 @@
 //!
 //! A store's epoch is part of its data, so a restore or a data loss lowers it. The clock restores only a token's low bits.
 
-use leasehold_core::migrate::is_sealed;
+use leasehold_core::backend::guard::is_sealed;
 use leasehold_core::{BackendError, Effect, ErrorKind, LeaseBackend, Token};
 
 use crate::{StoreUrl, UrlError};

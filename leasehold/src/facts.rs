@@ -52,7 +52,7 @@ impl Registry {
         common
             .into_iter()
             .chain(self.catalog().registered().flat_map(|store| store.diagnoses.iter().copied()))
-            .chain(leasehold_core::migrate::DIAGNOSES.iter().copied())
+            .chain(leasehold_migrate::DIAGNOSES.iter().copied())
             .chain(leasehold_quorum::DIAGNOSES.iter().copied())
             .collect()
     }

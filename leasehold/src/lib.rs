@@ -115,12 +115,11 @@ pub use leasehold_core::{
     AcquireError, BackendError, CalendarUnit, CancellationToken, Complaint, Contention, Effect, EndReason,
     ErrorKind, FencePost, FinishedPeriod, Happening, Health, HoldMode, Holder, HolderInfo, HolderInfoError,
     HolderView, Holders, Inspection, InvalidLock, LeaseName, LeaseOver, LeaseState, Leases, LostCause,
-    MemoryBackend, MigratingBackend, NameError, Notice, OtherHolder, PendingRevoke, PendingWrite, Period,
-    PeriodOffset, PeriodStatus, PeriodWarning, Permit, Plan, Released, RenewError, RevokeError,
-    RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError, Schedule, Settings,
-    SettingsError, Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire, Wait, WaiterView,
-    Watchdog, WatchdogError, WatchdogStats, WriteKind, deadline, events, invariants, metrics, migrate,
-    testing,
+    MemoryBackend, NameError, Notice, OtherHolder, PendingRevoke, PendingWrite, Period, PeriodOffset,
+    PeriodStatus, PeriodWarning, Permit, Plan, Released, RenewError, RevokeError, RevokeRequest,
+    RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError, Schedule, Settings, SettingsError,
+    Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire, Wait, WaiterView, Watchdog,
+    WatchdogError, WatchdogStats, WriteKind, deadline, events, invariants, metrics, testing,
 };
 // Releases had these at the root. New items for backend authors are only in `backend`.
 #[doc(no_inline)]
@@ -148,6 +147,8 @@ pub use leasehold_core::{
 pub use leasehold_etcd as etcd;
 #[cfg(feature = "kubernetes-no-provider")]
 pub use leasehold_kubernetes as kubernetes;
+pub use leasehold_migrate as migrate;
+pub use leasehold_migrate::MigratingBackend;
 #[cfg(feature = "mongodb")]
 pub use leasehold_mongodb as mongodb;
 #[cfg(feature = "mysql")]

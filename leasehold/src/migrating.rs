@@ -2,8 +2,8 @@
 
 use std::sync::{Arc, OnceLock};
 
-use leasehold_core::migrate::Connector;
-use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBackend, MigratingBackend};
+use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBackend};
+use leasehold_migrate::{Connector, MigratingBackend};
 
 use crate::error::{ConnectError, refuse_unknown};
 use crate::{Registry, StoreUrl, UrlError};

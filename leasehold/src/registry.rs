@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_backend_common::descriptor::Descriptor;
 use leasehold_core::backend::StoreTimeouts;
-use leasehold_core::migrate::{safeguard_after, with_min_epoch};
+use leasehold_core::backend::guard::{safeguard_after, with_min_epoch};
 use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBackend, LeaseClient, Watchdog};
 
 use crate::catalog::{Catalog, Registered};
@@ -116,7 +116,7 @@ impl Registry {
     }
 
     /// Connects to the store at `url`, for use with `watchdog`. The target of an unfinished migration
-    /// [refuses to acquire](leasehold_core::migrate::safeguard).
+    /// [refuses to acquire](leasehold_core::backend::guard::safeguard).
     ///
     /// Timeouts and failed name look-ups are retried for [`LeaseClient::OPERATION_TIMEOUT`]. A
     /// [refused connection](BackendError::is_refused_connection) fails at once.

@@ -9,7 +9,8 @@
 //! * **Readers and permits** are optional. [`Mode::admit`] decides their order, [`ReaderList`] has the rules for readers,
 //!   and [`Semaphore`] the names of permits.
 //! * **A store that wraps others** keeps its own metadata in [notes](crate::HolderInfo::with_note), lists the writes that outlast
-//!   their caller in [`PendingWrites`], and cleans up its parts with [`remove_free_names`].
+//!   their caller in [`PendingWrites`], and cleans up its parts with [`remove_free_names`] and [`forget_all_ended`].
+//!   [`guard`] has the checks that keep a client out of an unfinished migration.
 
 pub use async_trait::async_trait;
 
@@ -44,8 +45,11 @@ pub use crate::kit::blocking::Blocking;
 pub use crate::kit::call_context::Priority;
 pub use crate::kit::context::BackendContext;
 pub use crate::kit::fence::{FencedWrite, high_water_mark};
+pub use crate::kit::kinds::{RecordKind, Removal};
 pub use crate::kit::reader_list::ReaderList;
+pub use crate::kit::reader_records::forget_all_ended;
 pub use crate::kit::record::{NoRecord, Record, Write};
+pub use crate::kit::recovery::with_recovery_delay;
 #[doc(hidden)]
 pub use crate::kit::retry::{Retry, Setback};
 pub use crate::kit::semaphore::Semaphore;
@@ -55,6 +59,8 @@ pub use crate::kit::timers::Sleep;
 pub use crate::kit::wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
 pub use crate::kit::waiter::PollWaiter;
 pub use crate::kit::wakeups::{Wakeup, Wakeups};
+pub use crate::stores::guard;
+pub use crate::stores::guard::seal::{moves_seal, paged_names};
 pub use crate::stores::sweep::remove_free_names;
 pub use crate::types::clock::{Alarm, Clock, ManualClock, SystemClock};
 pub use crate::types::owner::{OwnerId, unique_u64};

@@ -131,7 +131,6 @@ pub use recipes::steps::is_users_key;
 pub use recipes::steps::{StepError, StepLog, Steps};
 pub use recipes::supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Supervisor};
 pub use stores::memory::MemoryBackend;
-pub use stores::migrate::{self, MigratingBackend};
 pub use tokio_util::sync::CancellationToken;
 pub use types::error::{BackendError, Effect, ErrorKind};
 #[doc(hidden)]
@@ -147,6 +146,3 @@ pub use types::pending::Ticket as WriteTicket;
 pub use types::pending::{PendingWrite, WriteKind};
 pub use types::token::{Token, TokenError};
 pub use types::{deadline, invariants};
-
-// Here, because stores and recipes do not import each other.
-crate::other_errors!(migrate::MigrationError);

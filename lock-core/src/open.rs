@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use crate::engine::clean_up::Step;
-use crate::migrate::{is_migrating, safeguard};
 use crate::recipes::lock::clean_up;
+use crate::stores::guard::safeguard;
+use crate::stores::guard::seal::is_migrating;
 use crate::{BackendError, LeaseBackend, LeaseClient, Watchdog};
 
 const CLEAN_UP: Step = |client, position, pace, occasion| {

@@ -1,8 +1,8 @@
 //! Fleets that clean up by themselves, in virtual time.
 
-use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 use leasehold_core::testing::TestStore;
 use leasehold_core::{Error, LeaseClient, LeaseName, Token};
+use leasehold_migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 use leasehold_record::{Body, Reading, RecordStore, StoreError, Written, async_trait};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

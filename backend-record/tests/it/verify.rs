@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream;
 use leasehold_conformance::{CASES, Factory, Limits, Store, run_case};
-use leasehold_core::migrate::Migration;
 use leasehold_core::{
     AcquireRequest, BackendContext, BackendError, ErrorKind, LeaseBackend, ManualClock, OwnerId, Page,
     ReleaseRequest, Thoroughness, Verification, Watchdog,
 };
+use leasehold_migrate::Migration;
 use leasehold_record::{
     Body, Changes, Listing, Options, Reading, RecordBackend, RecordStore, Replacement, StoreError, Written,
     async_trait,

@@ -1,7 +1,7 @@
 //! What a migration asks of a server's namespace.
 
 use futures_util::{TryStreamExt, stream};
-use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::backend::{Movable, NameStream};
 use leasehold_core::{BackendError, Token, async_trait};
 
 use super::scan::Scan;

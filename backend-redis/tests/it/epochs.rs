@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::migrate::{Goal, Migration, Moved, Property};
 use leasehold_core::{
     AcquireError, ErrorKind, LeaseAdmin, LeaseClient, MemoryBackend, Settings, TryAcquire, Watchdog,
 };
+use leasehold_migrate::{Goal, Migration, Moved, Property};
 use leasehold_redis::{Address, RedisBackend, RedisConfig};
 use leasehold_testkit::redis::{Keep, Persistence, RedisCluster, RedisOptions};
 

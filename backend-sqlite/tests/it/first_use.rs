@@ -1,7 +1,7 @@
 //! Tables that the first writer creates, while others already use the file.
 
 use futures_util::TryStreamExt as _;
-use leasehold_core::migrate::Movable as _;
+use leasehold_core::backend::Movable as _;
 use leasehold_core::{AuditLog as _, ErrorKind, Fenced, FencedStore as _, LeaseName};
 use leasehold_sqlite::SqliteBackend;
 use sqlx::Executor as _;

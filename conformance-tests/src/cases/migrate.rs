@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::migrate::{Goal, MigratingBackend, Migration, MigrationError, Moved, Property};
 use leasehold_core::{
     Attempt, BackendContext, Declared, Error, ErrorKind, Fenced, FencedValue, Lease, LeaseBackend, LeaseName,
     MemoryBackend, Token, TokenSource,
 };
+use leasehold_migrate::{Goal, MigratingBackend, Migration, MigrationError, Moved, Property};
 
 use crate::case::{check, in_time};
 use crate::failure::answered;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::TryStreamExt;
-use leasehold_core::migrate::Movable;
+use leasehold_core::backend::Movable;
 use leasehold_core::{
     AcquireRequest, Attempt, ErrorKind, Fenced, LeaseBackend, LeaseName, Released, RenewAnswer, Renewal,
     Token,

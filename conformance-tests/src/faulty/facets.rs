@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream};
-use leasehold_core::migrate::NameStream;
+use leasehold_core::backend::NameStream;
 use leasehold_core::{Effect, Facets, Inspection, Watcher, async_trait};
 
 use super::FaultState;

@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use leasehold_core::backend::{Member, Restart};
-use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::backend::{Member, Movable, NameStream, Restart};
 use leasehold_core::{
     AcquireRequest, AuditLog, BackendError, Claim, Convert, Effect, ErrorKind, Examine, Fenced, FencedStore,
     FencedValue, Finding, ForceRelease, Grant, Inspection, LeaseAdmin, LeaseName, Observe, Page, Released,

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-use leasehold_core::migrate::NameStream;
+use leasehold_core::backend::NameStream;
 use leasehold_core::{
     AcquireRequest, Attempt, Facets, Fenced, FencedValue, ForceRelease, Inspection, LeaseName,
     ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter, Watcher, async_trait,

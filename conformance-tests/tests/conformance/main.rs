@@ -11,7 +11,7 @@ mod stranger;
 use std::process::ExitCode;
 
 use leasehold_conformance::main as suite;
-use leasehold_core::migrate::Stage;
+use leasehold_migrate::Stage;
 use leasehold_testkit::{Deployments, Tier};
 
 fn main() -> ExitCode {

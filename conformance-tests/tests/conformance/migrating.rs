@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
-use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Movable, Moved, Stage, decide};
+use leasehold_core::backend::Movable;
 use leasehold_core::{
     BackendContext, BackendError, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, async_trait,
 };
+use leasehold_migrate::{Goal, MigratingBackend, Migration, Moved, Stage, decide};
 use tokio::sync::Mutex;
 
 use crate::faults::{Breakable, Faults};

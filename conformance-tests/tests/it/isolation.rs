@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use leasehold_conformance::fixtures::grant;
 use leasehold_conformance::{Need, Outcome, Row, Store, Suite};
-use leasehold_core::migrate::Movable;
+use leasehold_core::backend::Movable;
 use leasehold_core::{MemoryBackend, Watchdog};
 
 fn harness(real: &MemoryBackend) -> Store {

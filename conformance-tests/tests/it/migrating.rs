@@ -20,14 +20,15 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use leasehold_conformance::{Fate, Faulty, Op};
-use leasehold_core::migrate::{
-    Goal, MigratingBackend, Migration, MigrationError, Movable, Moved, Property, Stage, Waiting, decide,
-};
+use leasehold_core::backend::Movable;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Declared, Durability, ErrorKind, Fenced,
     FencedStore, HolderInfo, LeaseAdmin as _, LeaseBackend, LeaseClient, LeaseName, ManualClock,
     MemoryBackend, OwnerId, Page, ReleaseRequest, Released, RenewAnswer, Renewal, RevokeRequest,
     RevokeStanding, Settings, Token, Wait, Watchdog,
+};
+use leasehold_migrate::{
+    Goal, MigratingBackend, Migration, MigrationError, Moved, Property, Stage, Waiting, decide,
 };
 use mortal::{Life, Mortal};
 

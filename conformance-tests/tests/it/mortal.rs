@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures_util::{StreamExt, stream};
-use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::backend::{Movable, NameStream};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, Effect, ErrorKind, Facets, Fenced, FencedStore, FencedValue,
     ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Page, Profile,

@@ -134,7 +134,8 @@ async fn a_reader_with_the_new_min_epoch_joins_a_reader_that_was_carried() {
         }
         let epoch = fleet.stores.target.epoch().await.expect("answered");
         let target =
-            leasehold_core::migrate::with_min_epoch(epoch, Arc::new(fleet.stores.target.clone())).await;
+            leasehold_core::backend::guard::with_min_epoch(epoch, Arc::new(fleet.stores.target.clone()))
+                .await;
         let client = LeaseClient::new(
             Faulty::new(target.expect("answered"), fleet.stores.context.clone()),
             &fleet.watchdog,

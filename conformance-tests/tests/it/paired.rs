@@ -1,7 +1,7 @@
 //! Prepared migrations, the source's epoch, and late copies of fenced values.
 
 use leasehold_core::LeaseAdmin;
-use leasehold_core::migrate::Connector;
+use leasehold_migrate::Connector;
 
 use super::*;
 

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use leasehold_conformance::fixtures::until;
 use leasehold_conformance::{Fate, Faulty, Op};
-use leasehold_core::backend::Member;
-use leasehold_core::migrate::Movable;
+use leasehold_core::backend::{Member, Movable};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Clock, Effect, ErrorKind, Facets, Fenced,
     FencedStore, Grant, Inspection, LeaseAdmin, LeaseBackend, LeaseClient, LeaseName, ManualClock,

@@ -13,7 +13,7 @@ mod detached;
 use std::collections::HashMap;
 
 use leasehold_core::Token;
-use leasehold_core::migrate::decide::{
+use leasehold_migrate::decide::{
     AcquireStep, Carry, Found, Goal, Locks, Move, OPENED_ABOVE, Phase, Seal, Side, Situation, Stage, Verdict,
     carry, detached_phase, epoch_without_source, floor_after_switch, next_move, next_step_in, reader_token,
     seal, verdict,

@@ -1,6 +1,6 @@
 //! What a migration needs.
 
-use leasehold_core::migrate::{Movable, NameStream, paged_names};
+use leasehold_core::backend::{Movable, NameStream, paged_names};
 use leasehold_core::{BackendError, Page, Token, async_trait};
 use sqlx::Row as _;
 

@@ -280,7 +280,7 @@ pub trait LeaseAdmin: Debug + Send + Sync {
 
     /// Raises the floor of one name, or of all names if `name` is `None`, so that later tokens are larger
     /// than `token`. A smaller `token` has no effect. A migration uses this to seal and reopen a store
-    /// ([`Movable`](crate::migrate::Movable)).
+    /// ([`Movable`](crate::contract::movable::Movable)).
     ///
     /// # Errors
     /// `Unsupported` (effect none) if the store has native tokens and cannot enforce a floor; otherwise any

@@ -51,27 +51,27 @@ pub trait Movable: Debug + Send + Sync {
         Ok(false)
     }
 
-    /// The store behind the check that [`guard_target`](crate::migrate::guard_target) adds. Backends do not implement this.
-    #[doc(hidden)]
+    /// The store behind the check that [`guard_target`](crate::backend::guard::guard_target) adds. A wrapper passes it on, and a
+    /// store keeps the default.
     fn unguarded(&self) -> Option<Arc<dyn LeaseBackend>> {
         None
     }
 }
 
 /// The holder metadata in which a migration's target keeps the token that the source granted.
-pub(crate) const TOKEN_KEY: &str = "leasehold:token";
+pub const TOKEN_KEY: &str = "leasehold:token";
 
 /// The holder metadata that marks the copy of a detached lease in the target. It has the original's fingerprint.
-pub(crate) const ORIGINAL_KEY: &str = "leasehold:original";
+pub const ORIGINAL_KEY: &str = "leasehold:original";
 
 /// The holder metadata of a detached lease that was acquired through a migration URL.
-pub(crate) const PREPARED_KEY: &str = "leasehold:prepared";
+pub const PREPARED_KEY: &str = "leasehold:prepared";
 
 /// The holder metadata that marks a reader that a migration can move. It has the reader's fingerprint.
-pub(crate) const READER_KEY: &str = "leasehold:reader";
+pub const READER_KEY: &str = "leasehold:reader";
 
 /// A holder in the target with the token that it was granted.
-pub(crate) fn unmarked_holder(mut holder: HolderView) -> HolderView {
+pub fn unmarked_holder(mut holder: HolderView) -> HolderView {
     if let Some(token) = holder.info.take_note(TOKEN_KEY).and_then(|token| token.parse().ok()) {
         holder.token = token;
     }

@@ -136,8 +136,8 @@ pub struct Profile {
     /// The most bytes that the fenced values of one name may take together, if the store limits that. The name and each key
     /// count as JSON strings, and each value as Base64 plus 48 bytes. A migration refuses a target that is too small.
     pub fenced_bytes_max: Option<usize>,
-    /// A migration passes detached leases on to its stores, although it renews no joint grant.
-    pub(crate) passes_detached: bool,
+    /// A wrapper passes detached leases on to its stores, although it renews no joint grant.
+    pub passes_detached: bool,
 }
 
 /// Whether a store declares a capability.

@@ -224,7 +224,7 @@ pub struct Contention {
     /// the semaphore's queue. For permits it is the name of the lock. The client sets this, not the backend.
     pub rival: Option<LeaseName>,
     /// No holder or waiter is the cause: other clients are between two of their steps, and the caller retries.
-    pub(crate) is_transient: bool,
+    pub is_transient: bool,
     /// The caller runs under the lease that it would have to wait for.
     pub(crate) is_nested: bool,
 }

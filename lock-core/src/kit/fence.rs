@@ -76,7 +76,11 @@ impl FencedWrite<'_> {
         }
     }
 
-    pub(crate) async fn send(
+    /// Makes this write in the store `to`.
+    ///
+    /// # Errors
+    /// As [`FencedStore::put`].
+    pub async fn send(
         self,
         to: &dyn FencedStore,
         name: &LeaseName,

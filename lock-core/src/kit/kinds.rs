@@ -6,7 +6,6 @@
 use crate::LeaseName;
 
 /// When a record is removed.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Removal {
     /// It is a lease, and goes like any other free name.
@@ -24,10 +23,9 @@ pub enum Removal {
 macro_rules! kinds {
     ($($kind:ident $prefix:literal $removal:ident,)+) => {
         /// The kind of a name that begins with [`LeaseName::RESERVED`].
-        #[doc(hidden)]
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum RecordKind {
-            $($kind,)+
+            $(#[doc = concat!("The names that continue with `", $prefix, "`.")] $kind,)+
         }
 
         impl RecordKind {
@@ -41,6 +39,7 @@ macro_rules! kinds {
                 }
             }
 
+            /// When records of this kind are removed.
             pub const fn removal(self) -> Removal {
                 match self {
                     $(Self::$kind => Removal::$removal,)+

@@ -6,8 +6,12 @@ use super::fence::high_water_mark;
 use super::kinds::{RecordKind, Removal};
 use crate::{BackendError, LeaseBackend, LeaseName};
 
-/// Removes those in `store` whose names are free in `locks`, of which `store` is a part. Returns their number.
-pub(crate) async fn forget_all_ended(
+/// Removes the fenced values that readers have left in `store`, for the names that are free in `locks`, of which `store` is a
+/// part. Returns their number.
+///
+/// # Errors
+/// The first error of either store. What was removed until then stays removed.
+pub async fn forget_all_ended(
     store: &dyn LeaseBackend,
     locks: &dyn LeaseBackend,
 ) -> Result<u64, BackendError> {

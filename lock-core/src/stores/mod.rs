@@ -1,5 +1,5 @@
-//! Backends that need no store client: memory, and the migration wrapper.
+//! What needs no store client: the memory backend, and the guard that clients put around a store.
 
+pub mod guard;
 pub(crate) mod memory;
-pub mod migrate;
 pub(crate) mod sweep;

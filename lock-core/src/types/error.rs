@@ -86,7 +86,8 @@ struct Inner {
 
 impl BackendError {
     /// A copy that may be kept, and dropped under a lock: the source is a backend's own type.
-    pub(crate) fn without_source(&self) -> Self {
+    #[must_use]
+    pub fn without_source(&self) -> Self {
         let mut copy = self.clone();
         copy.0.source = None;
         copy
@@ -103,7 +104,8 @@ impl BackendError {
     }
 
     /// The same error with `context` before its message.
-    pub(crate) fn with_context(mut self, context: impl fmt::Display) -> Self {
+    #[must_use]
+    pub fn with_context(mut self, context: impl fmt::Display) -> Self {
         self.0.message = format!("{context}: {}", self.0.message);
         self
     }
@@ -139,7 +141,7 @@ impl BackendError {
     }
 
     /// An error with [`Effect::None`]. Explain in a comment why the store cannot have changed.
-    pub(crate) fn refusal(
+    pub fn refusal(
         kind: ErrorKind,
         backend: &'static str,
         op: &'static str,

@@ -136,8 +136,11 @@ impl HolderInfo {
         self.0.as_ref()?.meta.get(Self::DETACHED_KEY)?.parse().ok().map(Duration::from_millis)
     }
 
-    /// Unlike a note, the mark must not be left out for lack of room.
-    pub(crate) fn marked_as_detached(&self, duration: Duration) -> Result<Self, HolderInfoError> {
+    /// A copy with the mark of a lease that is detached for `duration`.
+    ///
+    /// # Errors
+    /// [`HolderInfoError::TooLarge`]: unlike a note, the mark must not be left out for lack of room.
+    pub fn marked_as_detached(&self, duration: Duration) -> Result<Self, HolderInfoError> {
         let millis = duration.as_millis().to_string();
         HolderInfo::new(self.label(), self.meta().chain([(Self::DETACHED_KEY, millis.as_str())]))
     }

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::backend::{StoreClock, Sweep, SweepPage, SweepScope};
-use leasehold_core::migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 use leasehold_core::testing::TestStore;
 use leasehold_core::*;
+use leasehold_migrate::{Goal, MigratingBackend, Migration, Moved, Stage};
 
 use crate::garbage::fenced;
 use crate::periods::{DAY, runs};

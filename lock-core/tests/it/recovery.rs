@@ -7,9 +7,10 @@ use leasehold_core::backend::{Forgetful, Incarnation, Promotion, Replication};
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Effect, Error, ErrorKind, Facets, FencedStore,
-    HolderInfo, Inspection, LeaseBackend, LeaseClient, LeaseName, Lock, MemoryBackend, MigratingBackend,
-    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, Waiter, async_trait,
+    HolderInfo, Inspection, LeaseBackend, LeaseClient, LeaseName, Lock, MemoryBackend, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Settings, Token, Waiter, async_trait,
 };
+use leasehold_migrate::MigratingBackend;
 use tokio::time::{Instant, sleep};
 
 use crate::support::name;

@@ -1,7 +1,7 @@
 //! A detached lease: the coordinator copies it at the switch, while any process may release it by its token.
 
 use leasehold_core::Token;
-use leasehold_core::migrate::decide::{Move, Phase, Stage};
+use leasehold_migrate::decide::{Move, Phase, Stage};
 
 use super::{At, Coordinator, Mutant, Owner, Scope, State};
 

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use leasehold_core::backend::ListWaiters;
-use leasehold_core::migrate::{Movable, NameStream};
+use leasehold_core::backend::{ListWaiters, Movable, NameStream};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendContext, BackendError, Claim, Contention, Convert, Declared, Effect,
     ErrorKind, Facets, Fenced, FencedStore, FencedValue, ForceRelease, Grant, Inspection, LeaseAdmin,

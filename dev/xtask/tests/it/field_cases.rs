@@ -38,20 +38,18 @@ fn misfits(list: &str, page: &str, has: impl Fn(&str) -> Option<bool>) -> Vec<St
     found
 }
 
-/// Whether what an id waits for is here: a store that the facade knows, or a module of the core.
+/// Whether what an id waits for is here: a store that the facade knows, or a store that wraps others.
 fn is_here(what: &str) -> Option<bool> {
     let facade = read("leasehold/Cargo.toml");
     let feature = |name: &str| facade.lines().any(|line| line.starts_with(&format!("{name} = [")));
-    let module = |name: &str| {
-        let core = root().join("lock-core/src/stores");
-        core.join(name).exists() || core.join(format!("{name}.rs")).exists()
-    };
+    let wrapper = |name: &str| root().join("wrappers").join(name).exists();
     match what {
         "zookeeper" => Some(feature("zk")),
         "postgres" => Some(feature("postgres")),
         // Places that each waiter renews, in a store without sessions.
         "leased-queue" => Some(root().join("backend-redis/src/queue.rs").exists()),
-        "quorum" | "migration" => Some(module(what)),
+        "quorum" => Some(wrapper("quorum")),
+        "migration" => Some(wrapper("migrate")),
         _ => None,
     }
 }

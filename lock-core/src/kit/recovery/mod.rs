@@ -38,11 +38,9 @@ const NOTE_FRESH_FOR: Duration = Duration::from_secs(1);
 /// Each look at a new server has its own timeout, so their number is limited.
 const LOOKS_MAX: usize = 4;
 
-/// `store` with the recovery delay, if it needs one.
-pub(crate) fn with_recovery_delay(
-    store: Arc<dyn LeaseBackend>,
-    context: &BackendContext,
-) -> Arc<dyn LeaseBackend> {
+/// `store` with the recovery delay, if it is [forgetful](crate::backend::Forgetful). A client adds the delay by itself, so only a
+/// wrapper that does not pass that facet on calls this for its parts.
+pub fn with_recovery_delay(store: Arc<dyn LeaseBackend>, context: &BackendContext) -> Arc<dyn LeaseBackend> {
     if store.facets().forgetful.is_none() {
         return store;
     }

@@ -5,7 +5,7 @@ use futures_util::{StreamExt, stream};
 
 use super::Defective;
 use crate::contract::member::Member;
-use crate::migrate::{Movable, NameStream};
+use crate::contract::movable::{Movable, NameStream};
 use crate::mutant::{Mutant, is_planted};
 use crate::{
     AuditLog, BackendError, Examine, Finding, LeaseAdmin, LeaseName, Page, Thoroughness, Token, Verification,

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 
 use super::MemoryBackend;
-use crate::migrate::{Movable, NameStream};
+use crate::contract::movable::{Movable, NameStream};
 use crate::{BackendError, Token};
 
 #[async_trait]
