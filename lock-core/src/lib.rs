@@ -114,15 +114,20 @@ pub use kit::events;
 pub use kit::fence::FencePost;
 #[doc(hidden)]
 pub use kit::kinds::{RecordKind, Removal};
-pub use recipes::holders::{Holder, Holders};
-#[cfg(feature = "calendar")]
-pub use recipes::lock::Zone;
-pub use recipes::lock::{
-    CalendarUnit, Election, Error, FinishedPeriod, InvalidLock, Leases, Lock, LockAll, OncePer, Period,
-    PeriodOffset, PeriodStatus, PeriodWarning, Schedule,
-};
 #[doc(hidden)]
-pub use recipes::lock::{Detachable, FormerHolder, GarbageReport};
+pub use recipes::clean_up::GarbageReport;
+pub use recipes::election::Election;
+pub use recipes::holders::{Holder, Holders};
+#[doc(hidden)]
+pub use recipes::lock::Detachable;
+pub use recipes::lock::{Error, InvalidLock, Leases, Lock, LockAll};
+#[doc(hidden)]
+pub use recipes::periodic::FormerHolder;
+#[cfg(feature = "calendar")]
+pub use recipes::periodic::Zone;
+pub use recipes::periodic::{
+    CalendarUnit, FinishedPeriod, OncePer, Period, PeriodOffset, PeriodStatus, PeriodWarning, Schedule,
+};
 pub use recipes::revoke::{
     PendingRevoke, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes,
 };

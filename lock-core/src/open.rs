@@ -6,13 +6,13 @@ use std::time::Duration;
 use futures_util::FutureExt;
 
 use crate::engine::clean_up::Step;
-use crate::recipes::lock::clean_up;
+use crate::recipes::clean_up::step::step;
 use crate::stores::guard::safeguard;
 use crate::stores::guard::seal::is_migrating;
 use crate::{BackendError, LeaseBackend, LeaseClient, Watchdog};
 
 const CLEAN_UP: Step = |client, position, pace, occasion| {
-    clean_up::step(client, position, pace, occasion, |store| is_migrating(store).boxed()).boxed()
+    step(client, position, pace, occasion, |store| is_migrating(store).boxed()).boxed()
 };
 
 impl LeaseClient {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use super::{Lock, Schedule};
+use super::Lock;
+use crate::recipes::periodic::Schedule;
 use crate::{
     AcquireError, BackendError, Contention, HolderInfoError, LeaseName, LeaseOver, NameError, RenewError,
     RevokeError, RuleError, RunError, SettingsError, Stale, StepError, TokenError, WatchdogError,
@@ -288,7 +289,7 @@ impl From<RenewError> for Error {
     }
 }
 
-/// Lets the work of a [periodic job](super::OncePer::run) return an `io::Result`. `downcast` recovers the error.
+/// Lets the work of a [periodic job](crate::recipes::periodic::OncePer::run) return an `io::Result`. `downcast` recovers the error.
 impl From<Error> for std::io::Error {
     fn from(error: Error) -> Self {
         std::io::Error::other(error)

@@ -35,7 +35,7 @@ const GUARD_TURNS: u32 = 10;
 
 /// What garbage collection did with a limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Collected {
+pub(in crate::recipes) enum Collected {
     Removed,
     InUse,
     /// The store removes no marks, so other limits are not worth the attempt.
@@ -43,15 +43,15 @@ pub(super) enum Collected {
 }
 
 /// The stored limit of one semaphore.
-pub(super) struct LimitRecord {
+pub(in crate::recipes) struct LimitRecord {
     client: LeaseClient,
-    pub(super) semaphore: Semaphore,
+    pub(in crate::recipes) semaphore: Semaphore,
     /// The name of the record, and of the lease that guards changes to it.
     name: LeaseName,
 }
 
 impl LimitRecord {
-    pub(super) fn new(client: &LeaseClient, name: &LeaseName) -> Result<Self, Error> {
+    pub(in crate::recipes) fn new(client: &LeaseClient, name: &LeaseName) -> Result<Self, Error> {
         let semaphore = Semaphore(names_of(name)?);
         let record = LimitRecord { client: client.clone(), name: semaphore.limit(), semaphore };
         record.values()?;
@@ -253,7 +253,7 @@ impl LimitRecord {
     }
 
     /// Removes the record if the semaphore is unused, and its limit was not set.
-    pub(super) async fn collect(&self) -> Result<Collected, Error> {
+    pub(in crate::recipes) async fn collect(&self) -> Result<Collected, Error> {
         // The first check spares the holders a removal that cannot succeed.
         let began = self.client.now();
         if let Some(found) = self.read().await?

@@ -1,47 +1,22 @@
-//! Locks built on exclusive leases: one-call locking, semaphores, shared locks, several names at once, leader election
-//! and periodic jobs. They use only [`LeaseBackend`](crate::LeaseBackend) and its facets.
+//! Locks built on exclusive leases: one-call locking, semaphores, shared locks and several names at once.
+//! They use only [`LeaseBackend`](crate::LeaseBackend) and its facets.
 
 #[macro_use]
-mod options;
+pub(super) mod options;
 
 mod all;
-#[cfg(feature = "calendar")]
-mod calendar;
-pub(crate) mod clean_up;
-mod collect;
 mod detached;
-mod election;
 mod error;
-mod former_holder;
-mod limit;
-mod once;
-mod period;
-mod period_admin;
-mod period_clock;
-mod period_collect;
-mod period_keys;
-mod period_pages;
-mod period_record;
-mod period_value;
+pub(super) mod limit;
 mod permits;
 mod shared;
 mod values;
-#[cfg(feature = "calendar")]
-mod zone;
 
 use std::time::Duration;
 
 pub use all::{Leases, LockAll};
-pub use collect::GarbageReport;
 pub use detached::Detachable;
-pub use election::Election;
 pub use error::{Error, InvalidLock};
-pub use former_holder::FormerHolder;
-pub use once::OncePer;
-pub use period::{CalendarUnit, Period, PeriodOffset, PeriodStatus, PeriodWarning, Schedule};
-pub use period_record::FinishedPeriod;
-#[cfg(feature = "calendar")]
-pub use zone::Zone;
 
 use crate::engine::acquire::{Role, Waiting};
 use crate::engine::unwind;
@@ -51,14 +26,14 @@ use crate::{
     Contention, Inspection, Lease, LeaseClient, LeaseName, LeaseOver, LeaseState, LostCause, Mode, NameError,
     Released, Settings,
 };
-use options::Options;
+pub(super) use options::Options;
 
 /// A lock that is not acquired yet. [`LeaseClient::lock`] creates it, and options chain on it.
 #[derive(Clone, Debug)]
 #[must_use = "nothing is locked until `run` or `acquire` is awaited"]
 pub struct Lock {
-    name: Result<LeaseName, NameError>,
-    options: Options,
+    pub(super) name: Result<LeaseName, NameError>,
+    pub(super) options: Options,
     is_shared: bool,
     limit: Option<u32>,
     permits: Option<u32>,
@@ -93,7 +68,7 @@ impl Lock {
     /// The largest [limit](Lock::limit).
     pub const LIMIT_MAX: u32 = Limit::MAX;
 
-    fn exclusive(name: Result<LeaseName, NameError>, options: Options) -> Self {
+    pub(super) fn exclusive(name: Result<LeaseName, NameError>, options: Options) -> Self {
         Lock { name, options, is_shared: false, limit: None, permits: None, needs_first_permit: false }
     }
 
@@ -194,17 +169,17 @@ impl Lock {
         self.acquire_within(&mut self.options.waiting().observed_by(&mut observe), &name, &settings).await
     }
 
-    fn name_to_acquire(&self) -> Result<LeaseName, NameError> {
+    pub(super) fn name_to_acquire(&self) -> Result<LeaseName, NameError> {
         self.name.clone().and_then(|name| name.refuse_for_acquire().map(|()| name))
     }
 
     /// Acquires the lock in order to remove what is stored under its name, which may be one that users cannot acquire.
-    async fn acquire_for_removal(&self) -> Result<Lease, Error> {
+    pub(super) async fn acquire_for_removal(&self) -> Result<Lease, Error> {
         let (name, settings) = (self.name.clone()?, self.options.checked()?);
         self.acquire_within(&mut self.options.waiting(), &name, &settings).await
     }
 
-    async fn acquire_within(
+    pub(super) async fn acquire_within(
         &self,
         waiting: &mut Waiting<'_>,
         name: &LeaseName,
@@ -222,7 +197,7 @@ impl Lock {
         }
     }
 
-    fn mode(&self) -> Result<Mode, InvalidLock> {
+    pub(super) fn mode(&self) -> Result<Mode, InvalidLock> {
         match (self.is_shared, self.limit, self.permits) {
             (_, None, Some(_)) => Err(InvalidLock::PermitsWithoutLimit),
             (false, None, None) => Ok(Mode::Exclusive),
@@ -237,12 +212,15 @@ impl Lock {
     }
 }
 
-fn names_of(name: &LeaseName) -> Result<Names, InvalidLock> {
+pub(super) fn names_of(name: &LeaseName) -> Result<Names, InvalidLock> {
     Names::new(name).ok_or(InvalidLock::NameTooLong { bytes: name.as_str().len(), max: Names::BYTES_MAX })
 }
 
 #[allow(clippy::future_not_send)] // Send whenever `work` is
-async fn run_and_release<T>(lease: Lease, work: impl AsyncFnOnce(&Lease) -> T) -> Result<T, LeaseOver> {
+pub(super) async fn run_and_release<T>(
+    lease: Lease,
+    work: impl AsyncFnOnce(&Lease) -> T,
+) -> Result<T, LeaseOver> {
     let output = match unwind::catch(async { lease.run(work(&lease)).await }).await {
         Ok(ran) => ran.map_err(|error| error.over().clone()),
         Err(panic) => lease.release_and_resume(panic).await,

@@ -17,28 +17,28 @@ fn this_process() -> HolderInfo {
 
 /// Which settings were given by the builder's own methods.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Given {
-    pub(super) ttl: bool,
-    pub(super) max_hold: bool,
-    pub(super) min_hold: bool,
-    pub(super) lock_delay: bool,
-    pub(super) progress_every: bool,
+pub(in crate::recipes) struct Given {
+    pub(in crate::recipes) ttl: bool,
+    pub(in crate::recipes) max_hold: bool,
+    pub(in crate::recipes) min_hold: bool,
+    pub(in crate::recipes) lock_delay: bool,
+    pub(in crate::recipes) progress_every: bool,
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct Options {
-    pub(super) client: LeaseClient,
-    pub(super) settings: Settings,
-    pub(super) given: Given,
-    pub(super) label: Option<String>,
-    pub(super) meta: Vec<(String, String)>,
-    pub(super) wait: Duration,
+pub(in crate::recipes) struct Options {
+    pub(in crate::recipes) client: LeaseClient,
+    pub(in crate::recipes) settings: Settings,
+    pub(in crate::recipes) given: Given,
+    pub(in crate::recipes) label: Option<String>,
+    pub(in crate::recipes) meta: Vec<(String, String)>,
+    pub(in crate::recipes) wait: Duration,
     /// Whether the caller has held the name, which shows that its permissions suffice.
-    pub(super) has_held: bool,
+    pub(in crate::recipes) has_held: bool,
 }
 
 impl Options {
-    pub(super) fn new(client: &LeaseClient) -> Self {
+    pub(in crate::recipes) fn new(client: &LeaseClient) -> Self {
         Options {
             client: client.clone(),
             settings: Settings::new(),
@@ -51,7 +51,7 @@ impl Options {
     }
 
     /// Keeps each value of the builder's own methods for which `new` has only the default.
-    pub(super) fn replace_settings(&mut self, new: Settings) {
+    pub(in crate::recipes) fn replace_settings(&mut self, new: Settings) {
         fn keep<T: PartialEq>(is_given: &mut bool, earlier: T, new: &mut T, default: T) {
             *is_given &= *new == default;
             if *is_given {
@@ -68,13 +68,13 @@ impl Options {
     }
 
     /// Starts a wait. A limit of zero makes it a try.
-    pub(super) fn waiting(&self) -> Waiting<'_> {
+    pub(in crate::recipes) fn waiting(&self) -> Waiting<'_> {
         Waiting::new(&self.client, &self.settings, (!self.wait.is_zero()).then_some(Wait::AtMost(self.wait)))
             .having_held(self.has_held)
     }
 
     /// The settings with their holder label, if the store can keep them.
-    pub(super) fn checked(&self) -> Result<Settings, Error> {
+    pub(in crate::recipes) fn checked(&self) -> Result<Settings, Error> {
         self.client.refuse_inherited("acquire")?;
         let given = &self.settings.holder;
         let holder =

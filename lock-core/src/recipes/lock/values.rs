@@ -4,7 +4,7 @@ use crate::{BackendError, Effect, ErrorKind, FencedStore, LeaseClient, LeaseName
 
 impl LeaseClient {
     /// The store's fenced values, which `what` needs.
-    pub(super) fn values_for(&self, what: &str) -> Result<&dyn FencedStore, BackendError> {
+    pub(in crate::recipes) fn values_for(&self, what: &str) -> Result<&dyn FencedStore, BackendError> {
         self.backend().facets().fenced.ok_or_else(|| {
             let message = format!(
                 "{what} needs fenced values, which this store lacks; nothing was written. Use another store"
@@ -14,12 +14,16 @@ impl LeaseClient {
     }
 
     /// Removes the values and the mark of `name` if the mark equals `mark` and the store can, and returns whether it did.
-    pub(super) async fn forget_at(&self, name: &LeaseName, mark: Token) -> Result<bool, BackendError> {
+    pub(in crate::recipes) async fn forget_at(
+        &self,
+        name: &LeaseName,
+        mark: Token,
+    ) -> Result<bool, BackendError> {
         let Some(admin) = self.backend().facets().admin else { return Ok(false) };
         self.bounded("forget_fenced", Effect::Unknown, admin.forget_fenced(name, mark)).await
     }
 
-    pub(super) fn unreadable(&self, record: &LeaseName) -> BackendError {
+    pub(in crate::recipes) fn unreadable(&self, record: &LeaseName) -> BackendError {
         let message = "the record was written by a newer version or by another program; nothing was granted";
         // why: the record was only read.
         BackendError::new(ErrorKind::Corrupt, Effect::None, self.profile().name, "acquire", message)

@@ -10,12 +10,12 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
 use super::collect::Collection;
-use super::period_clock::OwnClock;
 use crate::contract::sweep::{Sweep, SweepRequest, SweepScope};
 use crate::engine::clean_up::Occasion;
 use crate::engine::clean_up::position::{Pace, Position, Walk};
 use crate::kit::events;
 use crate::kit::kinds::{RecordKind, Removal};
+use crate::recipes::periodic::clock::OwnClock;
 use crate::{
     BackendError, BootTime, Effect, ErrorKind, FencedStore, LeaseBackend, LeaseClient, LeaseName, Token,
 };

@@ -2,11 +2,11 @@
 //!
 //! A host skips or repeats a key by its own clock. A deletion affects every host, so another clock has to agree.
 
-use super::collect::FORGET_TTL;
-use super::period_pages::Entry;
-use super::{Error, Lock, names_of};
+use super::pages::Entry;
 use crate::contract::sweep::StoreClock;
 use crate::kit::kinds::RecordKind;
+use crate::recipes::clean_up::collect::FORGET_TTL;
+use crate::recipes::lock::{Error, Lock, names_of};
 use crate::{LeaseName, OwnerId, Token, TokenSource};
 
 /// A host that is no further ahead of the store counts as right. Some stores report only whole seconds.
@@ -14,7 +14,7 @@ const AHEAD_MAX_MS: u64 = 5_000;
 
 /// How far this host's clock is believed where the store has none to compare it with.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OwnClock {
+pub(in crate::recipes) enum OwnClock {
     /// An operator has asked for the deletion.
     Trusted,
     /// The store's clock has to confirm it.

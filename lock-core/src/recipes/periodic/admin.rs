@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use super::keys::Keys;
 use super::period::millis;
-use super::period_keys::Keys;
-use super::period_record::Record;
-use super::{Error, FinishedPeriod, Lock, Schedule};
+use super::record::Record;
+use super::{FinishedPeriod, Schedule};
 use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 use crate::kit::retry::Retry;
+use crate::recipes::lock::{Error, Lock};
 use crate::{Lease, StepError, StepLog};
 
 /// A reset retries a request for one TTL and this many timeouts, because a single timeout can exceed a short TTL.

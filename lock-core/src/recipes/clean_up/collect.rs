@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures_util::{FutureExt, TryStreamExt};
 use tokio::sync::OnceCell;
 
-use super::Error;
-use super::clean_up::place_of_position;
-use super::limit::{Collected, LimitRecord};
-use super::period_clock::OwnClock;
+use super::step::place_of_position;
 use crate::engine::clean_up::position::Position;
 use crate::kit::fence::high_water_mark;
 use crate::kit::kinds::{RecordKind, Removal};
 use crate::kit::reader_records::forget_if_ended;
+use crate::recipes::lock::Error;
+use crate::recipes::lock::limit::{Collected, LimitRecord};
+use crate::recipes::periodic::clock::OwnClock;
 use crate::{BackendError, Effect, ErrorKind, LeaseClient, LeaseName, Token};
 
 const OP: &str = "collect";
@@ -22,19 +22,19 @@ const AT_ONCE_MAX: u128 = 16;
 /// The round trips of a timeout that each of them is given: on a slow store, more would time out waiting for a connection.
 const ROUND_TRIPS_EACH: u128 = 16;
 /// A client that is killed while it removes a name's values blocks the name for this long.
-pub(super) const FORGET_TTL: Duration = Duration::from_secs(10);
+pub(in crate::recipes) const FORGET_TTL: Duration = Duration::from_secs(10);
 
 /// What the records of one collection share.
-pub(super) struct Collection {
+pub(in crate::recipes) struct Collection {
     /// Records that were written more recently stay.
     age: Duration,
-    pub(super) own_clock: OwnClock,
+    pub(in crate::recipes) own_clock: OwnClock,
     /// The time by which keys are deleted, once one has seemed expired.
-    pub(super) time: OnceCell<u64>,
+    pub(in crate::recipes) time: OnceCell<u64>,
     /// No clock is believed beyond this time.
-    pub(super) until_ms: u64,
+    pub(in crate::recipes) until_ms: u64,
     /// Keys have stayed that are expired by this host's clock alone.
-    pub(super) keeps_keys: AtomicBool,
+    pub(in crate::recipes) keeps_keys: AtomicBool,
     keeps_limits: AtomicBool,
 }
 
@@ -51,13 +51,13 @@ pub struct GarbageReport {
 }
 
 impl Collection {
-    pub(super) fn new(age: Duration, own_clock: OwnClock, until_ms: u64) -> Self {
+    pub(in crate::recipes) fn new(age: Duration, own_clock: OwnClock, until_ms: u64) -> Self {
         let (keeps_keys, keeps_limits) = Default::default();
         Collection { age, own_clock, time: OnceCell::new(), until_ms, keeps_keys, keeps_limits }
     }
 
     /// Whether a record with this mark is too recent. Tokens roughly follow the time, and no safety depends on the answer.
-    pub(super) fn spares(&self, client: &LeaseClient, mark: Token) -> bool {
+    pub(in crate::recipes) fn spares(&self, client: &LeaseClient, mark: Token) -> bool {
         Duration::from_micros(mark.native().abs_diff(client.0.watchdog.context().clock().unix_micros()))
             < self.age
     }
@@ -67,9 +67,9 @@ impl LeaseClient {
     /// Does what `leasehold gc` does, and returns the number of removed records. It removes:
     ///
     /// * the records of free names, while tokens keep increasing;
-    /// * what [readers](super::Lock::shared) have left for free names;
-    /// * the limits of idle [semaphores](super::Lock::limit), unless they were [set](LeaseClient::set_limit);
-    /// * the [keys](super::Lock::once_for) of free names, once all have [expired](super::OncePer::forget_after).
+    /// * what [readers](crate::recipes::lock::Lock::shared) have left for free names;
+    /// * the limits of idle [semaphores](crate::recipes::lock::Lock::limit), unless they were [set](LeaseClient::set_limit);
+    /// * the [keys](crate::recipes::lock::Lock::once_for) of free names, once all have [expired](crate::recipes::periodic::OncePer::forget_after).
     ///
     /// A clock may have jumped ahead, so expired keys can stay until a call an hour later.
     ///

@@ -1,7 +1,7 @@
 //! The finished keys of a name.
 //!
 //! The latest keys are a list in the form that release 5e4a0d5 reads and writes. A key that leaves the list moves to the
-//! [pages](super::period_pages). That release drops such a key instead, so the index, which it never touches, has a
+//! [pages](super::pages). That release drops such a key instead, so the index, which it never touches, has a
 //! copy of the list.
 //!
 //! A change writes the pages, the index and the list in that order, and a reader takes the opposite order. So neither a
@@ -16,14 +16,15 @@ use std::collections::HashSet;
 use futures_util::future::join;
 use serde::{Deserialize, Serialize};
 
-use super::period_clock::OwnClock;
-use super::period_pages::{Entry, Pages};
-use super::period_record::Record;
-use super::period_value::Content;
-use super::{Error, FinishedPeriod, Lock, Period, Schedule};
+use super::clock::OwnClock;
+use super::pages::{Entry, Pages};
+use super::record::Record;
+use super::value::Content;
+use super::{FinishedPeriod, Period, Schedule};
 use crate::FENCED_VALUE_BYTES_MAX;
 use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
+use crate::recipes::lock::{Error, Lock};
 
 const FORMAT: u32 = 1;
 /// Keys that wait in the index for their move to the pages. Each may go to another page, so more would slow that run down.

@@ -7,9 +7,9 @@ use futures_util::StreamExt;
 use futures_util::future::{Either, select};
 use futures_util::stream::{BoxStream, unfold};
 
-use super::{Error, Lock, Options, run_and_release};
 use crate::engine::events;
 use crate::kit::watch::Watch;
+use crate::recipes::lock::{Error, Lock, Options, run_and_release};
 use crate::{
     AcquireError, CancellationToken, HolderView, Inspection, Lease, LeaseClient, LeaseName, LeaseOver,
     NameError, Settings,

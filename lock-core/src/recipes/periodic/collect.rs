@@ -6,17 +6,17 @@
 
 use std::sync::atomic::Ordering;
 
-use super::collect::Collection;
-use super::period_keys::Keys;
-use super::period_record::Record;
-use super::{Error, Lock, names_of};
+use super::keys::Keys;
+use super::record::Record;
 use crate::kit::fence::high_water_mark;
 use crate::kit::kinds::RecordKind;
+use crate::recipes::clean_up::collect::Collection;
+use crate::recipes::lock::{Error, Lock, names_of};
 use crate::{Effect, LeaseName};
 
 impl Lock {
     /// Removes `record` if it is spent, and with an index its pages. Returns the number of removed records.
-    pub(super) async fn collect_spent(
+    pub(in crate::recipes) async fn collect_spent(
         &self,
         name: &LeaseName,
         kind: RecordKind,

@@ -3,10 +3,10 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Error, InvalidLock, Lock, names_of};
 use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
 use crate::kit::names::Names;
+use crate::recipes::lock::{Error, InvalidLock, Lock, names_of};
 use crate::{BackendError, Effect, FencedStore, FencedValue, LeaseClient, LeaseName, Mode};
 
 const KEY: &str = "done";

@@ -1,7 +1,7 @@
 //! The stored record of a name's finished periods.
 //!
 //! The record is one fenced value, written under the job's lease, with one run per [`Schedule`]. The latest
-//! [keys](super::period_keys) have a second value of the same form.
+//! [keys](super::keys) have a second value of the same form.
 //!
 //! Clients of 4ac1830 read and write only `requested_unix_ms`, whatever their period. It is kept at the latest run, so
 //! they repeat no finished period. When they replace the record, their time is later than every run in it and counts
@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::pages::Entry;
 use super::period::millis;
-use super::period_pages::Entry;
-use super::period_value::Content;
-use super::{CalendarUnit, Error, Lock, Period, PeriodOffset, Schedule};
+use super::value::Content;
+use super::{CalendarUnit, Period, PeriodOffset, Schedule};
 use crate::engine::pending::record::Writer;
 use crate::kit::kinds::RecordKind;
+use crate::recipes::lock::{Error, Lock};
 
 const FORMAT: u32 = 1;
 /// Keeps the record within one fenced value if a caller keeps changing its duration.

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use super::InvalidLock;
+use crate::recipes::lock::InvalidLock;
 
 /// The last instant that RFC 3339 can express.
 const YEAR_9999_MS: u64 = 253_402_300_799_999;

@@ -5,17 +5,18 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::FutureExt;
 
+use super::keys::Keys;
+use super::pages::Entry;
 use super::period::millis;
-use super::period_keys::Keys;
-use super::period_pages::Entry;
-use super::period_record::{Record, Run, Shift, ZoneRules};
+use super::record::{Record, Run, Shift, ZoneRules};
 #[cfg(feature = "calendar")]
 use super::{CalendarUnit, Zone};
-use super::{Error, FormerHolder, InvalidLock, Lock, Period, PeriodOffset, PeriodStatus, PeriodWarning};
+use super::{FormerHolder, Period, PeriodOffset, PeriodStatus, PeriodWarning};
 use crate::engine::acquire::Waiting;
 use crate::engine::pending::record::Writer;
 use crate::engine::{events, unwind};
 use crate::kit::kinds::RecordKind;
+use crate::recipes::lock::{Error, InvalidLock, Lock};
 use crate::{Contention, Lease, LeaseName, Wait};
 
 /// A record may be this far ahead of the local clock, or one period if that is longer.

@@ -7,9 +7,9 @@
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use super::period_value::{Content, Stored};
-use super::{Error, Lock};
+use super::value::{Content, Stored};
 use crate::engine::pending::record::Writer;
+use crate::recipes::lock::{Error, Lock};
 
 const FORMAT: u32 = 1;
 /// Each write of a larger page adds a page. Pages split in turn, so this leaves room below the 64 KiB of a value.
@@ -56,7 +56,7 @@ pub(super) struct Pages<'a> {
     /// Differs between names, so that no fixed set of keys crowds one page.
     pub(super) seed: u64,
     pub(super) now_unix_ms: u64,
-    /// A write deletes the keys that had expired by [this time](super::period_clock).
+    /// A write deletes the keys that had expired by [this time](super::clock).
     pub(super) deletion_unix_ms: u64,
 }
 

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use jiff::{SignedDuration, Timestamp, ToSpan};
 
-use super::period_record::ZoneRules;
-use super::{CalendarUnit, InvalidLock, Period, PeriodOffset, Schedule, Zone};
+use super::record::ZoneRules;
+use super::{CalendarUnit, Period, PeriodOffset, Schedule, Zone};
+use crate::recipes::lock::InvalidLock;
 
 /// Zones with different names are compared over a year, so that they cannot agree in winter and fail in summer.
 const COMPARED_FOR: SignedDuration = SignedDuration::from_hours(366 * 24);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::InvalidLock;
+use crate::recipes::lock::InvalidLock;
 
 /// The database's names for UTC, each also under `Etc/`.
 const UTC_NAMES: [&str; 9] =
@@ -18,7 +18,7 @@ const LINKS_MAX: usize = 10;
 /// What glibc assumes if `TZ` has a summer time without dates.
 const DEFAULT_SUMMER: &str = "M3.2.0,M11.1.0";
 
-/// The time zone of a job's calendar. See [`Lock::once_per_calendar`](super::Lock::once_per_calendar).
+/// The time zone of a job's calendar. See [`Lock::once_per_calendar`](crate::recipes::lock::Lock::once_per_calendar).
 #[derive(Clone, Debug)]
 pub struct Zone {
     pub(super) rules: TimeZone,
