@@ -42,7 +42,6 @@ use tracing::{info, warn};
 
 const BACKEND: &str = "leasehold::backend";
 const CLIENT: &str = "leasehold::client";
-const QUORUM: &str = "leasehold::quorum";
 
 pub(crate) fn ms(d: Duration) -> u64 {
     u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
@@ -62,19 +61,4 @@ pub(crate) fn clean_up_failed(backend: &'static str, error: &crate::BackendError
 pub(crate) fn recovering(backend: &'static str, error: &crate::BackendError) {
     let remaining_ms = ms(error.recovers_in().unwrap_or_default());
     warn!(target: CLIENT, backend, %error, remaining_ms, "recovery delay");
-}
-
-/// Reports that a quorum's `node`, counted from 1, stays in quarantine for `out`.
-pub fn forgot(backend: &'static str, node: usize, out: Duration) {
-    warn!(target: QUORUM, backend, node, out_ms = ms(out), "node has lost its data");
-}
-
-/// Reports that a quorum has an even number of `nodes`.
-pub fn even_quorum(backend: &'static str, nodes: usize) {
-    warn!(target: QUORUM, backend, nodes, "an even number of nodes tolerates no more failures than one fewer");
-}
-
-/// Reports that a quorum's `node`, counted from 1, has left its quarantine.
-pub fn votes_again(backend: &'static str, node: usize) {
-    info!(target: QUORUM, backend, node, "node votes again");
 }

@@ -9,12 +9,12 @@ use leasehold_core::backend::{
     AcquireRequest, Attempt, BackendContext, Declared, Expiry, Facets, Finding, LeaseBackend, PollWaiter,
     Profile, ReleaseRequest, RenewAnswer, Renewal, TokenSource, TtlChange, Waiter, async_trait,
 };
-use leasehold_core::{BackendError, ErrorKind, Inspection, LeaseName, Released, events};
+use leasehold_core::{BackendError, ErrorKind, Inspection, LeaseName, Released};
 
 use crate::ballot::Candidates;
 use crate::nodes::{NAME, Nodes, refusal};
 use crate::quarantine::Quarantine;
-use crate::{identity, join, movable, view};
+use crate::{events, identity, join, movable, view};
 
 /// A backend that holds each lease on a majority of independent stores, and tolerates the failure of any
 /// minority.

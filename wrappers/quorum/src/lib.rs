@@ -46,6 +46,7 @@ mod backend;
 mod ballot;
 pub mod decide;
 mod elect;
+mod events;
 mod examine;
 mod fenced;
 mod identity;

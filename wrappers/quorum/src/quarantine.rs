@@ -21,10 +21,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold_core::backend::{AcquireRequest, Attempt, BootTime, LeaseBackend, OwnerId, Restart};
-use leasehold_core::{BackendError, Contention, ErrorKind, HolderInfo, Token, deadline, events};
+use leasehold_core::{BackendError, Contention, ErrorKind, HolderInfo, Token, deadline};
 use parking_lot::Mutex;
 
 use crate::decide::{is_in_epoch, majority, readmission_floor};
+use crate::events;
 use crate::fenced::floor_of;
 use crate::nodes::{MEMBER_EPOCH, Nodes, Responses, refusal};
 use crate::view::reserved;
