@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use leasehold_core::Backoff;
+use leasehold_core::backend::Backoff;
 
 /// The pause after a first failure.
 const PAUSE_MIN: Duration = Duration::from_millis(25);

@@ -11,9 +11,8 @@
 
 use leasehold_backend_common::fence::Change;
 use leasehold_backend_common::fenced_store;
-use leasehold_core::{
-    BackendError, ErrorKind, Fenced, FencedValue, LeaseName, RecordKind, Removal, Semaphore, Stale, Token,
-};
+use leasehold_core::backend::{RecordKind, Removal};
+use leasehold_core::{BackendError, ErrorKind, Fenced, FencedValue, LeaseName, Semaphore, Stale, Token};
 use sqlx::postgres::PgRow;
 use sqlx::{Connection as _, Executor as _, PgConnection, Postgres, Row as _, Transaction};
 

@@ -11,7 +11,8 @@
 use std::sync::Arc;
 
 use leasehold_backend_common::call::Call;
-use leasehold_core::{Absence, BackendError, ErrorKind};
+use leasehold_core::backend::Absence;
+use leasehold_core::{BackendError, ErrorKind};
 
 use crate::conn::login::Purpose;
 use crate::conn::session::Session;

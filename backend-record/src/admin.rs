@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{TryStreamExt, stream};
-use leasehold_core::backend::{Movable, NameStream};
+use leasehold_core::backend::{Movable, NameStream, RecordKind, Removal};
 use leasehold_core::{
     BackendError, ErrorKind, Examine, Finding, ForceRelease, Inspection, LeaseAdmin, LeaseName, Page,
-    RecordKind, Released, Removal, Thoroughness, Token, Verification, async_trait,
+    Released, Thoroughness, Token, Verification, async_trait,
 };
 
 use crate::call::{Call, Client, Slot, Update};

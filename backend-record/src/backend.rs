@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::backend::{Forgetful, Incarnation};
+use leasehold_core::backend::{Absence, Forgetful, Incarnation};
 use leasehold_core::{
-    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind,
-    Facets, Grant, Inspection, LeaseBackend, LeaseName, Mode, Observe, Profile, ReleaseRequest, Released,
-    RenewAnswer, Renewal, Waiter, Watcher, async_trait,
+    AcquireRequest, Attempt, BackendContext, BackendError, Claim, Convert, Effect, ErrorKind, Facets, Grant,
+    Inspection, LeaseBackend, LeaseName, Mode, Observe, Profile, ReleaseRequest, Released, RenewAnswer,
+    Renewal, Waiter, Watcher, async_trait,
 };
 
 use crate::call::Client;

@@ -58,7 +58,7 @@ impl Client {
         Client {
             combiner: Combiner::new(&pool, &context, &options),
             pool,
-            id: leasehold_core::unique_u64() as u32,
+            id: leasehold_core::backend::unique_u64() as u32,
             meta: Mutex::default(),
             pauses: Mutex::default(),
             profile: options.profile(),

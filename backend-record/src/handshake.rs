@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{BackendError, Backoff, ErrorKind};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BackendError, ErrorKind};
 
 use crate::call::Client;
 use crate::pool::Does;

@@ -56,7 +56,7 @@ impl Seen {
         let owner = reader.owner?;
         Some(self.listed(owner).cloned().unwrap_or_else(|| Reader {
             owner: StoredOwner(owner),
-            start_id: leasehold_core::unique_u64() as u32,
+            start_id: leasehold_core::backend::unique_u64() as u32,
             ttl_ns: reader.expires.as_nanos() - self.now.as_nanos(),
             stamp_us: self.slot.timing.store_us,
             acquired_unix_ms: reader.acquired_unix_ms,

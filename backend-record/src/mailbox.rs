@@ -3,7 +3,8 @@
 
 use std::collections::HashMap;
 
-use leasehold_core::{BackendError, BootTime, LeaseName, OwnerId, QueueEntry, Record, RecordKind, Renewal};
+use leasehold_core::backend::RecordKind;
+use leasehold_core::{BackendError, BootTime, LeaseName, OwnerId, QueueEntry, Record, Renewal};
 
 use crate::call::{Call, Raw, Slot};
 use crate::format::{Data, Entry, Lease, Queue, Reader};
@@ -159,7 +160,7 @@ impl Mailboxes {
         if self.slots.is_empty() || self.misses >= MISSES_MAX || readers.iter().all(is_waiting) {
             return false;
         }
-        let (read, start_id) = (seen.slot.timing, leasehold_core::unique_u64() as u32);
+        let (read, start_id) = (seen.slot.timing, leasehold_core::backend::unique_u64() as u32);
         let mut slot = self.slots.swap_remove(fastrand::usize(..self.slots.len()));
         for reader in readers {
             let lasts =

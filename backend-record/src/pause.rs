@@ -5,7 +5,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{AcquireRequest, BackendError, LeaseName, RecordKind};
+use leasehold_core::backend::RecordKind;
+use leasehold_core::{AcquireRequest, BackendError, LeaseName};
 
 use crate::call::{Call, Slot};
 use crate::format::{META, MetaAndPauses, Pause};
@@ -84,7 +85,7 @@ impl Call<'_> {
             if is_covered() {
                 break;
             }
-            let (read, id) = (meta.timing, leasehold_core::unique_u64() as u32);
+            let (read, id) = (meta.timing, leasehold_core::backend::unique_u64() as u32);
             let is_live = |id| client.pauses.lock().by_id.get(&id).is_some_and(|it| read.replied < it.until);
             let pauses = &mut meta.data.pauses;
             pauses.retain(|pause| pause.lock != lock && is_live(pause.id));

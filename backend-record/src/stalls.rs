@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Backoff, BootTime};
+use leasehold_core::BootTime;
+use leasehold_core::backend::Backoff;
 
 /// The backoff begins with this many timeouts in a row. A few lost replies explain fewer.
 const STALLS_MIN: u32 = 4;

@@ -1,7 +1,7 @@
 //! Who waits for a name: the notes in the entries of its queue.
 
-use leasehold_core::backend::ListWaiters;
-use leasehold_core::{BackendError, LeaseName, RecordKind, WaiterView, async_trait};
+use leasehold_core::backend::{ListWaiters, RecordKind};
+use leasehold_core::{BackendError, LeaseName, WaiterView, async_trait};
 
 use crate::call::{Client, Slot};
 use crate::format::{Data, Entry, Queue};

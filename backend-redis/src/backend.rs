@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use leasehold_core::{
-    BackendContext, BackendError, Backoff, Durability, LeaseName, Profile, Token, WaitMode,
-};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BackendContext, BackendError, Durability, LeaseName, Profile, Token, WaitMode};
 use redis::{Cmd, Value};
 
 use crate::cluster::{All, Cluster};

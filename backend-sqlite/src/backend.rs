@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use leasehold_core::backend::Absence;
 use leasehold_core::{
-    Absence, AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, Effect,
+    AcquireRequest, Attempt, BackendContext, BackendError, Contention, Declared, Durability, Effect,
     ErrorKind, Facets, Inspection, LeaseBackend, LeaseName, LostCause, Mode, Order, Profile, ReleaseRequest,
     Released, RenewAnswer, Renewal, WaitMode, WaitQueue as _, Waiter, async_trait,
 };

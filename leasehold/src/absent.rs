@@ -3,10 +3,11 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use leasehold_core::backend::Absence;
 use leasehold_core::{
-    Absence, AcquireRequest, Attempt, AuditLog, BackendContext, BackendError, BootTime, Examine, Facets,
-    Finding, ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Order, Page,
-    Profile, ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter, async_trait,
+    AcquireRequest, Attempt, AuditLog, BackendContext, BackendError, BootTime, Examine, Facets, Finding,
+    ForceRelease, Inspection, LeaseAdmin, LeaseBackend, LeaseName, MemoryBackend, Order, Page, Profile,
+    ReleaseRequest, Released, RenewAnswer, Renewal, Token, Waiter, async_trait,
 };
 
 use crate::{ConnectError, Registry, StoreUrl};

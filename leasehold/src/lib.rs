@@ -104,39 +104,30 @@ mod voting;
 
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use leasehold_backend_common::dialect::is_seconds_by_size;
 pub use leasehold_backend_common::{descriptor, did_you_mean};
 #[cfg(feature = "calendar")]
 #[doc(no_inline)]
 pub use leasehold_core::Zone;
 #[doc(no_inline)]
 pub use leasehold_core::{
-    AcquireError, BackendError, CalendarUnit, CancellationToken, Complaint, Contention, Effect, EndReason,
-    ErrorKind, FencePost, FinishedPeriod, Happening, Health, HoldMode, Holder, HolderInfo, HolderInfoError,
-    HolderView, Holders, Inspection, InvalidLock, LeaseName, LeaseOver, LeaseState, Leases, LostCause,
-    MemoryBackend, NameError, Notice, OtherHolder, PendingRevoke, PendingWrite, Period, PeriodOffset,
-    PeriodStatus, PeriodWarning, Permit, Plan, Released, RenewError, RevokeError, RevokeRequest,
-    RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError, Schedule, Settings, SettingsError,
-    Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire, Wait, WaiterView, Watchdog,
-    WatchdogError, WatchdogStats, WriteKind, deadline, events, invariants, metrics, testing,
+    AcquireError, BackendError, CalendarUnit, CancellationToken, Complaint, Contention, Detachable, Effect,
+    EndReason, ErrorKind, FencePost, FinishedPeriod, FormerHolder, GarbageReport, Happening, Health,
+    HoldMode, Holder, HolderInfo, HolderInfoError, HolderView, Holders, Inspection, InvalidLock, LeaseName,
+    LeaseOver, LeaseState, Leases, LostCause, MemoryBackend, NameError, Notice, OtherHolder, PendingRevoke,
+    PendingWrite, Period, PeriodOffset, PeriodStatus, PeriodWarning, Permit, Plan, Released, RenewError,
+    RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes, Rule, RuleError, RunError,
+    Schedule, Settings, SettingsError, Stale, StepError, StepLog, Steps, Supervisor, TokenError, TryAcquire,
+    Wait, WaiterView, Watchdog, WatchdogError, WatchdogStats, WriteKind, current_thread_runtime, deadline,
+    events, invariants, is_users_key, metrics, testing,
 };
-// Releases had these at the root. New items for backend authors are only in `backend`.
+// Applications meet these too. All other items for backend authors are only in `backend`.
 #[doc(no_inline)]
 pub use leasehold_core::backend::{
-    AUDIT_RECORDS_MAX, AcquireRequest, Admission, Alarm, Attempt, AuditLog, BackendContext, Blocking,
-    BootTime, Claim, Clock, Convert, Declared, Diagnosis, Durability, Examine, Expiry, FENCED_KEY_BYTES_MAX,
-    FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, Finding, ForceRelease, Grant,
-    LeaseAdmin, LeaseBackend, ManualClock, Mode, NoRecord, Observe, Order, OwnerId, Page, Permits,
-    PollWaiter, Profile, QueueEntries, QueueEntry, ReaderList, Record, ReleaseRequest, RenewAnswer, Renewal,
-    Revoke, Semaphore, Severity, Sleep, SystemClock, Thoroughness, TokenSource, TtlChange, Verification,
-    WaitMode, WaitQueue, Waiter, Wakeup, Wakeups, Watcher, Write, async_trait, queue_ticket, refuse_fenced,
+    BackendContext, BootTime, Durability, Fenced, FencedStore, FencedValue, LeaseAdmin, LeaseBackend, Mode,
+    Observe, Profile,
 };
 #[doc(hidden)]
-pub use leasehold_core::{
-    Absence, Backoff, Detachable, Driven, FormerHolder, RecordKind, Removal, WriteTicket,
-    current_thread_runtime, debug_as_display, fork, is_users_key, mutant, unique_u64,
-};
+pub use leasehold_core::fork;
 // Only these get a page here, so that the list stays short.
 #[cfg(feature = "azure")]
 pub use leasehold_azure as azure;

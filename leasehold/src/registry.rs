@@ -97,14 +97,12 @@ impl Registry {
 
     /// A registry that creates nothing, for clients that only read. A store that does not exist reads as empty, and is
     /// passed to `on_absent`.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_reading(self, on_absent: fn(&StoreUrl)) -> Self {
         Registry { on_absent: Some(on_absent), ..self }
     }
 
     /// A registry whose stores [report their timeouts](BackendContext::report_timeouts) to `reported`.
-    #[doc(hidden)]
     #[must_use]
     pub fn reporting_to(self, reported: Arc<StoreTimeouts>) -> Self {
         Registry { reported: Some(reported), ..self }

@@ -133,12 +133,12 @@ fn a_child_refuses_and_drops_an_inherited_watchdog() {
 
 fn siblings_draw_different_values(directory: &Path) {
     // Seeds this thread's generator before the forks.
-    leasehold::unique_u64();
+    leasehold::backend::unique_u64();
     settle();
     let drawn = ["first", "second"].map(|name| {
         let path = directory.join(name);
         in_child((), |()| {
-            let text = format!("{} {}", leasehold::unique_u64(), fastrand::u64(..));
+            let text = format!("{} {}", leasehold::backend::unique_u64(), fastrand::u64(..));
             std::fs::write(&path, text).expect("a file");
         });
         std::fs::read_to_string(path).expect("a file")

@@ -16,15 +16,15 @@ pub use async_trait::async_trait;
 
 pub use crate::contract::admission::Permits;
 pub use crate::contract::audit::{AUDIT_RECORDS_MAX, AuditLog};
-#[doc(hidden)]
-pub use crate::contract::backend::ConditionalPut;
 pub use crate::contract::backend::{
-    FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
-    LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,
+    ConditionalPut, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue,
+    ForceRelease, LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,
 };
 pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
-pub use crate::contract::incarnation::{Forgetful, Incarnation, LatestIncarnation, Promotion, Replication};
+pub use crate::contract::incarnation::{
+    Forgetful, Incarnation, LatestIncarnation, Promotion, RecoveryDelay, Replication,
+};
 pub use crate::contract::last_grants::{LastGrant, LastGrants};
 pub use crate::contract::member::{Member, Restart};
 pub use crate::contract::movable::{Movable, NameStream};
@@ -41,7 +41,6 @@ pub use crate::contract::waiters::ListWaiters;
 pub use crate::kit::absence::Absence;
 pub use crate::kit::backoff::Backoff;
 pub use crate::kit::blocking::Blocking;
-#[doc(hidden)]
 pub use crate::kit::call_context::Priority;
 pub use crate::kit::context::BackendContext;
 pub use crate::kit::fence::{FencedWrite, high_water_mark};
@@ -50,10 +49,8 @@ pub use crate::kit::reader_list::ReaderList;
 pub use crate::kit::reader_records::forget_all_ended;
 pub use crate::kit::record::{NoRecord, Record, Write};
 pub use crate::kit::recovery::with_recovery_delay;
-#[doc(hidden)]
 pub use crate::kit::retry::{Retry, Setback};
 pub use crate::kit::semaphore::Semaphore;
-#[doc(hidden)]
 pub use crate::kit::store_timeouts::StoreTimeouts;
 pub use crate::kit::timers::Sleep;
 pub use crate::kit::wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};

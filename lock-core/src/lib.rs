@@ -102,38 +102,24 @@ pub use engine::lease::{Lease, RenewError};
 pub use engine::metrics;
 pub use engine::settings::{Plan, Settings, SettingsError};
 pub use engine::state::{EndReason, LeaseOver, LeaseState};
-#[doc(hidden)]
-pub use engine::watchdog::{Driven, current_thread_runtime};
-pub use engine::watchdog::{Watchdog, WatchdogError, WatchdogStats};
+pub use engine::watchdog::{Watchdog, WatchdogError, WatchdogStats, current_thread_runtime};
 pub use engine::work::{Permit, RunError};
-#[doc(hidden)]
-pub use kit::absence::Absence;
-#[doc(hidden)]
-pub use kit::backoff::Backoff;
 pub use kit::events;
 pub use kit::fence::FencePost;
-#[doc(hidden)]
-pub use kit::kinds::{RecordKind, Removal};
-#[doc(hidden)]
 pub use recipes::clean_up::GarbageReport;
 pub use recipes::election::Election;
 pub use recipes::holders::{Holder, Holders};
-#[doc(hidden)]
-pub use recipes::lock::Detachable;
-pub use recipes::lock::{Error, InvalidLock, Leases, Lock, LockAll};
-#[doc(hidden)]
-pub use recipes::periodic::FormerHolder;
+pub use recipes::lock::{Detachable, Error, InvalidLock, Leases, Lock, LockAll};
 #[cfg(feature = "calendar")]
 pub use recipes::periodic::Zone;
 pub use recipes::periodic::{
-    CalendarUnit, FinishedPeriod, OncePer, Period, PeriodOffset, PeriodStatus, PeriodWarning, Schedule,
+    CalendarUnit, FinishedPeriod, FormerHolder, OncePer, Period, PeriodOffset, PeriodStatus, PeriodWarning,
+    Schedule,
 };
 pub use recipes::revoke::{
     PendingRevoke, RevokeError, RevokeRequest, RevokeRequested, RevokeStanding, Revokes,
 };
-#[doc(hidden)]
-pub use recipes::steps::is_users_key;
-pub use recipes::steps::{StepError, StepLog, Steps};
+pub use recipes::steps::{StepError, StepLog, Steps, is_users_key};
 pub use recipes::supervise::{Complaint, Happening, Health, Notice, Rule, RuleError, Supervisor};
 pub use stores::memory::MemoryBackend;
 pub use tokio_util::sync::CancellationToken;
@@ -144,10 +130,6 @@ pub use types::fork::fork_count;
 pub use types::hold_mode::HoldMode;
 pub use types::holder::{HolderInfo, HolderInfoError};
 pub use types::name::{LeaseName, NameError};
-#[doc(hidden)]
-pub use types::owner::unique_u64;
-#[doc(hidden)]
-pub use types::pending::Ticket as WriteTicket;
 pub use types::pending::{PendingWrite, WriteKind};
 pub use types::token::{Token, TokenError};
 pub use types::{deadline, invariants};

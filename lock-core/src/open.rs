@@ -38,7 +38,6 @@ impl LeaseClient {
     }
 
     /// As [`LeaseClient::with_backend`], with `timeout` in place of [`LeaseClient::OPERATION_TIMEOUT`].
-    #[doc(hidden)]
     pub fn with_default_timeout(
         backend: Arc<dyn LeaseBackend>,
         watchdog: &Watchdog,

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 
+pub use crate::engine::watchdog::Driven;
 use crate::engine::watchdog::TokioClock;
 use crate::types::sync::MutexExt;
 use crate::{

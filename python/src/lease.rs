@@ -262,7 +262,7 @@ impl Lease {
         let refuse = |message: &str| Failure::Config(format!("{message}; nothing was written"));
         let key = options::text(key, "a value's key")?;
         let value = value.cast::<PyBytes>().map_err(|_| refuse("a value must be bytes"))?.as_bytes();
-        leasehold::refuse_fenced("store", &key, value)?;
+        leasehold::backend::refuse_fenced("store", &key, value)?;
         if !self.is_exclusive {
             return Err(refuse(
                 "only an exclusive lock fences out other writers: remove `shared` or `limit`",

@@ -8,8 +8,9 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use leasehold_core::backend::unique_u64;
 use leasehold_core::fork::Opened;
-use leasehold_core::{BackendError, BootTime, unique_u64};
+use leasehold_core::{BackendError, BootTime};
 use sqlx::postgres::{PgConnection, PgListener, PgRow};
 use sqlx::{AssertSqlSafe, ConnectOptions as _, Connection as _, Executor as _};
 

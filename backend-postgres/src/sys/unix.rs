@@ -12,7 +12,7 @@ type Directory = tempfile::TempDir;
 
 #[cfg(target_os = "linux")]
 fn directory() -> io::Result<Directory> {
-    Ok(format!("\0leasehold-{}-{:016x}", std::process::id(), leasehold_core::unique_u64()).into())
+    Ok(format!("\0leasehold-{}-{:016x}", std::process::id(), leasehold_core::backend::unique_u64()).into())
 }
 
 #[cfg(target_os = "macos")]

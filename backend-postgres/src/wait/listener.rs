@@ -190,7 +190,7 @@ impl Listener for Connection {
 }
 
 async fn listen_at(store: &Store, host: &Host) -> Result<(PgListener, PgPool, Process), BackendError> {
-    let mark = format!("{:016x}", leasehold_core::unique_u64());
+    let mark = format!("{:016x}", leasehold_core::backend::unique_u64());
     let connected = log_in(&store.conn, host, Purpose::Waiting, &mark, |options| async move {
         let pool = PgPoolOptions::new()
             .max_connections(1)

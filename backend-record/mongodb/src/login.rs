@@ -6,7 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{Either, pending, select};
-use leasehold_core::{BackendContext, Backoff, BootTime, ErrorKind};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BackendContext, BootTime, ErrorKind};
 use leasehold_record::StoreError;
 use mongodb::bson::{Document, doc};
 use mongodb::event::EventHandler;

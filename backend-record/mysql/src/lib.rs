@@ -39,7 +39,8 @@ pub use config::{MysqlConfig, SslMode};
 pub use descriptor::DESCRIPTOR;
 use leasehold_backend_common::Pace;
 use leasehold_backend_common::call::Call;
-use leasehold_core::{Absence, BackendContext, BackendError, ErrorKind};
+use leasehold_core::backend::Absence;
+use leasehold_core::{BackendContext, BackendError, ErrorKind};
 use leasehold_record::{RecordBackend, RecordStore, StoreError};
 pub use schema::{Namespace, rights_sql, schema_sql};
 

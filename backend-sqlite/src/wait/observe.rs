@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use leasehold_core::backend::Backoff;
 use leasehold_core::{
-    BackendError, Backoff, BootTime, Contention, Inspection, LeaseName, Observe, PollWaiter, Watcher,
-    async_trait,
+    BackendError, BootTime, Contention, Inspection, LeaseName, Observe, PollWaiter, Watcher, async_trait,
 };
 use serde_json::{Value, json};
 

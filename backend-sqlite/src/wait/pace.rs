@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold_core::{Backoff, BootTime, PollWaiter};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BootTime, PollWaiter};
 
 use crate::wait::signals::{LOOK_EVERY_MAX, LOOK_EVERY_MIN};
 

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{Either, select};
-use leasehold_core::{BackendContext, Backoff, BootTime, Contention, PollWaiter, Wakeup};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BackendContext, BootTime, Contention, PollWaiter, Wakeup};
 
 use crate::core::Store;
 use crate::wait::watch::{Commits, Subscription};

@@ -32,7 +32,8 @@ use futures_util::future::{join_all, select};
 use leasehold_backend_common::call::{Call, Expired};
 use leasehold_backend_common::task::AbortOnDrop;
 use leasehold_backend_common::{Pace, WithoutSecret};
-use leasehold_core::{BackendContext, BackendError, Backoff, BootTime, events};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BackendContext, BackendError, BootTime, events};
 use tokio::sync::Notify;
 use zookeeper_client::{Acl, Acls, Client, SessionState, StateWatcher};
 

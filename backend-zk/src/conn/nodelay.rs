@@ -16,7 +16,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use futures_util::future::{Either, select};
-use leasehold_core::{BackendContext, Backoff};
+use leasehold_core::BackendContext;
+use leasehold_core::backend::Backoff;
 use parking_lot::Mutex;
 use tokio::runtime::RuntimeFlavor;
 use zookeeper_client::{Client, SessionState, StateWatcher};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::{Either, join, join_all, select};
 use leasehold_backend_common::task::slept_until;
-use leasehold_core::Backoff;
+use leasehold_core::backend::Backoff;
 
 use crate::conn::link::{Link, Wanted};
 use crate::conn::session::Session;

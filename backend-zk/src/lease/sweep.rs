@@ -23,7 +23,8 @@ use futures_util::StreamExt;
 use futures_util::future::{join_all, ready};
 use leasehold_backend_common::Pauses;
 use leasehold_backend_common::task::slept_until;
-use leasehold_core::{BackendContext, Backoff, BootTime, LeaseName, Token};
+use leasehold_core::backend::Backoff;
+use leasehold_core::{BackendContext, BootTime, LeaseName, Token};
 
 use crate::conn::link::{Link, Wanted};
 use crate::conn::session::{Beat, Session};

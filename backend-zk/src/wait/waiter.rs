@@ -22,9 +22,9 @@ use futures_util::future::{BoxFuture, Either, select};
 use leasehold_backend_common::reconnect::jittered;
 use leasehold_backend_common::room;
 use leasehold_backend_common::task::AbortOnDrop;
-use leasehold_core::backend::Retry;
+use leasehold_core::backend::{Backoff, Retry};
 use leasehold_core::{
-    AcquireRequest, Admission, BackendError, Backoff, BootTime, Contention, PollWaiter, Waiter, async_trait,
+    AcquireRequest, Admission, BackendError, BootTime, Contention, PollWaiter, Waiter, async_trait,
 };
 
 use crate::conn::link::Link;

@@ -3,10 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::backend::Setback;
-use leasehold::{
-    ForceRelease, HoldMode, Holder, Holders, Inspection, LeaseClient, LeaseName, Released, Token,
-};
+use leasehold::backend::{ForceRelease, Setback};
+use leasehold::{HoldMode, Holder, Holders, Inspection, LeaseClient, LeaseName, Released, Token};
 
 use crate::context::admin::{admin, is_held_with, is_taken, unheld};
 use crate::context::connect::Target;
@@ -165,7 +163,7 @@ async fn force_kept_permit(
             by,
             args.reason.clone(),
             keep_for,
-            leasehold::Clock::now(&leasehold::SystemClock),
+            leasehold::backend::Clock::now(&leasehold::backend::SystemClock),
         );
         if matches!(admin(client)?.force_release(&request).await?, Released::Released) {
             let mut text = format!(
@@ -230,7 +228,7 @@ async fn force_grant(
         }
     };
     let keep_for = keep_for(client, args, &Holders::from(inspection.clone()).holders).await?;
-    let now = leasehold::Clock::now(&leasehold::SystemClock);
+    let now = leasehold::backend::Clock::now(&leasehold::backend::SystemClock);
     let request = ForceRelease::new(name.clone(), token, by, args.reason.clone(), keep_for, now);
     let stale = |now: String| {
         Failure::new(

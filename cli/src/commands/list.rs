@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::{BackendContext, ErrorKind, Holder, Holders, Inspection, LeaseClient, LeaseName, Page};
+use leasehold::backend::Page;
+use leasehold::{BackendContext, ErrorKind, Holder, Holders, Inspection, LeaseClient, LeaseName};
 use serde_json::Value;
 
 use crate::context::admin::admin;

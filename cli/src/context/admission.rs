@@ -3,8 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use leasehold::backend::{Retry, Setback};
-use leasehold::{BootTime, Clock, LeaseName, Settings, SystemClock};
+use leasehold::backend::{Clock, Retry, Setback, SystemClock};
+use leasehold::{BootTime, LeaseName, Settings};
 use serde_json::json;
 
 use crate::context::connect::Target;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::backend::Retry;
-use leasehold::{Clock, LeaseClient, PendingWrite, SystemClock};
+use leasehold::backend::{Clock, Retry, SystemClock};
+use leasehold::{LeaseClient, PendingWrite};
 use serde_json::json;
 
 use crate::output::exit::Failure;

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use leasehold::backend::Setback;
-use leasehold::{BootTime, Clock, LeaseName, Settings, SystemClock};
+use leasehold::backend::{Clock, Setback, SystemClock};
+use leasehold::{BootTime, LeaseName, Settings};
 use serde_json::json;
 
 use crate::output::exit::Failure;

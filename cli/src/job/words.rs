@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::{Clock, Lease, LeaseState, RevokeRequested, SystemClock};
+use leasehold::backend::{Clock, SystemClock};
+use leasehold::{Lease, LeaseState, RevokeRequested};
 use rustix::process::Pid;
 use serde_json::json;
 

@@ -3,7 +3,8 @@
 //! LH0xx can be found on any store and are here, with those of backend-common; LH1xx are SQLite's, LH2xx Redis's, LH3xx
 //! PostgreSQL's, LH4xx etcd's, LH5xx ZooKeeper's: each in its crate.
 
-use leasehold::{Diagnosis, Registry, Severity};
+use leasehold::Registry;
+use leasehold::backend::{Diagnosis, Severity};
 
 pub(crate) const CONFIG: Diagnosis = Diagnosis::new(
     "LH001",

@@ -298,7 +298,7 @@ mod tests {
     #[test]
     fn a_detached_lease_is_shown_with_the_end_that_its_store_counts() {
         let (now, hour) = (millis(unix_now()), Duration::from_secs(3_600));
-        let mut holder = HolderView::new(&leasehold::OwnerId::random(), Token::FIRST);
+        let mut holder = HolderView::new(&leasehold::backend::OwnerId::random(), Token::FIRST);
         holder.info = HolderInfo::new("", [(HolderInfo::DETACHED_KEY, "3600000")]).expect("legal");
         (holder.acquired_unix_ms, holder.remaining) = (Some(now - millis(hour * 2)), None);
         assert_eq!(detached_until(&holder), Some(rfc3339(now - millis(hour))));
@@ -319,7 +319,7 @@ mod tests {
         kept.free_in = Some(Duration::from_secs(3));
         let mut held = Inspection::free("long/name".parse().expect("legal"));
         let token = Token::new(123_456_789).expect("legal");
-        held.holders.push(HolderView::new(&leasehold::OwnerId::random(), token));
+        held.holders.push(HolderView::new(&leasehold::backend::OwnerId::random(), token));
         let text = table(&[kept.clone().into(), held.clone().into()], Columns::Usual);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines.len(), 3);
@@ -345,7 +345,7 @@ mod tests {
         let info = leasehold::HolderInfo::new("me", meta).expect("legal");
         let mut held = Inspection::free("n".parse().expect("legal"));
         let token = Token::new(7).expect("legal");
-        let mut holder = HolderView::new(&leasehold::OwnerId::random(), token);
+        let mut holder = HolderView::new(&leasehold::backend::OwnerId::random(), token);
         holder.info = info;
         held.holders.push(holder);
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();

@@ -176,8 +176,8 @@ fn revoke_frees_a_group_whose_readers_have_died() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(async {
         let client = leasehold::client(&bench.url()).await.expect("connected");
-        let (owner, ttl) = (leasehold::OwnerId::random(), std::time::Duration::from_secs(600));
-        let now = leasehold::Clock::now(&leasehold::SystemClock);
+        let (owner, ttl) = (leasehold::backend::OwnerId::random(), std::time::Duration::from_secs(600));
+        let now = leasehold::backend::Clock::now(&leasehold::backend::SystemClock);
         let mut group = leasehold_core::AcquireRequest::new("j".parse().expect("a name"), owner, ttl, now);
         let meta = [("leasehold.readers", format!("{}/{}", owner.to_hex(), ttl.as_nanos()))];
         group.holder_info = leasehold::HolderInfo::new("readers", meta).expect("legal");

@@ -7,10 +7,11 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
+use leasehold_core::backend::Backoff;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    BackendContext, BackendError, Backoff, BootTime, Lease, LeaseBackend, LeaseClient, LeaseName,
-    ManualClock, Watchdog,
+    BackendContext, BackendError, BootTime, Lease, LeaseBackend, LeaseClient, LeaseName, ManualClock,
+    Watchdog,
 };
 use leasehold_fault_proxy::{Direction, Proxy};
 

@@ -11,7 +11,8 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use leasehold_core::{BackendContext, BootTime, Clock, Driven, Lease, LeaseBackend, LeaseClient, Watchdog};
+use leasehold_core::testing::Driven;
+use leasehold_core::{BackendContext, BootTime, Clock, Lease, LeaseBackend, LeaseClient, Watchdog};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinHandle;
 

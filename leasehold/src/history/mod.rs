@@ -196,7 +196,7 @@ impl History {
     /// such table. A task on the current Tokio runtime writes it. Its records are [pending writes](LeaseClient::flush) of the client.
     ///
     /// # Errors
-    /// As [`AuditLog::create`](crate::AuditLog::create).
+    /// As [`AuditLog::create`](leasehold_core::backend::AuditLog::create).
     ///
     /// # Cancel safety
     /// Dropped, the table may have been created.
@@ -277,7 +277,7 @@ impl History {
 /// such table.
 ///
 /// # Errors
-/// As [`AuditLog::records`](crate::AuditLog::records).
+/// As [`AuditLog::records`](leasehold_core::backend::AuditLog::records).
 ///
 /// # Cancel safety
 /// Dropped, nothing remains.

@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use leasehold_core::{BackendError, LeaseClient, LeaseName, WriteTicket};
+use leasehold_core::backend::WriteTicket;
+use leasehold_core::{BackendError, LeaseClient, LeaseName};
 use tokio::sync::{mpsc, oneshot};
 
 use super::Missed;

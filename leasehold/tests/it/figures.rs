@@ -9,9 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use leasehold::{
-    Clock, Lease, LeaseClient, LeaseName, ManualClock, MemoryBackend, Settings, TryAcquire, Watchdog,
-};
+use leasehold::backend::{Clock, ManualClock};
+use leasehold::{Lease, LeaseClient, LeaseName, MemoryBackend, Settings, TryAcquire, Watchdog};
 use leasehold_conformance::{Fate, Faulty, Op};
 use leasehold_testkit::eventually;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};

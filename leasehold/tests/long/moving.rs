@@ -15,11 +15,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use leasehold::backend::{Attempt, Page, RenewAnswer};
 use leasehold::migrate::{Goal, MigratingBackend, Migration, Moved, Property, Stage, Waiting, decide};
-use leasehold::{
-    Attempt, Effect, ErrorKind, LeaseBackend, MemoryBackend, Page, Released, RenewAnswer, Token, Watchdog,
-    connect,
-};
+use leasehold::{Effect, ErrorKind, LeaseBackend, MemoryBackend, Released, Token, Watchdog, connect};
 use leasehold_conformance::fixtures::{grant, granted, name, release, renew, request};
 use servers::Servers;
 
@@ -128,7 +126,7 @@ async fn garbage_collection_lowers_no_token_and_ends_no_lease() {
         let ttl = Duration::from_secs(10);
         let mut asked = request("freed", ttl);
         // Far ahead of the store's clock, which would otherwise hide a lost floor.
-        let has_floors = store.profile().token == leasehold::TokenSource::Value;
+        let has_floors = store.profile().token == leasehold::backend::TokenSource::Value;
         asked.token_floor = Token::from_parts(3, 0).ok().filter(|_| has_floors);
         let freed = granted(&*store, &asked).await;
         release(&*store, &freed).await;

@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
+use leasehold::backend::{Attempt, RenewAnswer, Renewal};
 use leasehold::migrate::{Goal, MigratingBackend, Migration, Moved, Property, Stage};
-use leasehold::{Attempt, LeaseBackend, RenewAnswer, Renewal, Watchdog, connect};
+use leasehold::{LeaseBackend, Watchdog, connect};
 use leasehold_conformance::fixtures::{grant, granted, now, release, request, try_attempt};
 use leasehold_testkit::etcd::EtcdServer;
 use leasehold_testkit::redis::RedisServer;

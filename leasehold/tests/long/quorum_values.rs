@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use leasehold::{Attempt, Effect, ErrorKind, Fenced, FencedStore, FencedValue, LeaseBackend, Watchdog};
+use leasehold::backend::Attempt;
+use leasehold::{Effect, ErrorKind, Fenced, FencedStore, FencedValue, LeaseBackend, Watchdog};
 use leasehold_conformance::fixtures::{name, release, request, token, try_attempt, until};
 use leasehold_testkit::redis::{Keep, RedisServer};
 

@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use leasehold::{CancellationToken, Error, Expiry, LeaseClient, Lock};
+use leasehold::backend::Expiry;
+use leasehold::{CancellationToken, Error, LeaseClient, Lock};
 
 use crate::support::servers::Servers;
 

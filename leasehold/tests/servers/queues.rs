@@ -4,7 +4,8 @@
 
 use std::time::Duration;
 
-use leasehold::{AcquireRequest, Contention, LeaseName, OwnerId, Watchdog};
+use leasehold::backend::{AcquireRequest, OwnerId};
+use leasehold::{Contention, LeaseName, Watchdog};
 
 use crate::support::servers::Servers;
 

@@ -5,9 +5,8 @@
 
 use std::time::{Duration, Instant};
 
-use leasehold::{
-    AcquireRequest, Attempt, ErrorKind, LeaseBackend, OwnerId, Released, RenewAnswer, Token, Watchdog,
-};
+use leasehold::backend::{AcquireRequest, Attempt, OwnerId, RenewAnswer};
+use leasehold::{ErrorKind, LeaseBackend, Released, Token, Watchdog};
 use leasehold_conformance::fixtures::{grant, now, refusal, release, renew, request, try_attempt, until};
 use leasehold_testkit::redis::{Keep, RedisServer};
 

@@ -247,7 +247,6 @@ pub struct Facets<'a> {
     /// The list of a backend that has pending writes of its own. Its clients put theirs on it too, so that their exit waits for both.
     pub pending: Option<&'a std::sync::Arc<crate::types::pending::PendingWrites>>,
     /// Takes the place of `forgetful` in a client's backend.
-    #[doc(hidden)]
     pub recovery: Option<&'a dyn super::incarnation::RecoveryDelay>,
 }
 
@@ -525,7 +524,6 @@ pub trait FencedStore: Debug + Send + Sync {
     ///
     /// The write uses up the lease's next token, so it fences former holders and no later one. It must be atomic with the check
     /// that there is no mark.
-    #[doc(hidden)]
     async fn get_or_put(
         &self,
         name: &LeaseName,
@@ -536,7 +534,6 @@ pub trait FencedStore: Debug + Send + Sync {
     }
 
     /// Whether two reads can be sent at once now. False if the second would open a connection, which takes longer than waiting.
-    #[doc(hidden)]
     fn overlaps_reads(&self) -> bool {
         false
     }
@@ -546,7 +543,6 @@ pub trait FencedStore: Debug + Send + Sync {
     ///
     /// The token is evidence of that order: if it is that of a grant of `lease`, the value was read after that grant was written.
     /// `None` if the store has no such evidence.
-    #[doc(hidden)]
     async fn get_after_grant(
         &self,
         _name: &LeaseName,
@@ -557,14 +553,12 @@ pub trait FencedStore: Debug + Send + Sync {
     }
 
     /// Offered by a store in which [`FencedStore::advance`] rewrites all of a name's values.
-    #[doc(hidden)]
     fn conditional(&self) -> Option<&dyn ConditionalPut> {
         None
     }
 }
 
 /// A write that needs no [`FencedStore::advance`] before its read.
-#[doc(hidden)]
 #[async_trait]
 pub trait ConditionalPut: Send + Sync {
     /// As [`FencedStore::put`], if the key still has the value that was `seen`. `None` if it has another one.

@@ -27,7 +27,6 @@ pub trait Observe: Debug + Send + Sync {
     ///
     /// # Cancel safety
     /// Dropping the future has no side effects.
-    #[doc(hidden)]
     async fn are_taken(&self, names: &[LeaseName]) -> Result<Vec<bool>, BackendError> {
         Ok(self.inspect_many(names).await?.iter().map(Inspection::is_taken).collect())
     }

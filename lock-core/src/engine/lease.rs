@@ -327,14 +327,12 @@ impl Lease {
     }
 
     /// As [`Lease::release`], but returns the store's response without judging it, so a lost lease is no error.
-    /// Public for the CLI and the conformance suite.
     ///
     /// # Errors
     /// The store's error. In a forked child it is [`ErrorKind::ConfigInvalid`], and nothing is released.
     ///
     /// # Cancel safety
     /// As [`Lease::release`].
-    #[doc(hidden)]
     pub async fn release_grant(mut self) -> Result<Released, BackendError> {
         self.client.refuse_inherited("release").map_err(|e| e.with_name(self.name()))?;
         // One reading serves the whole release.
@@ -379,11 +377,10 @@ impl Lease {
     }
 
     /// For work that has just ended under a valid lease: asks the store whether it has taken the lease away, which shows only
-    /// at a renewal. Returns whether the store has responded. Public for the CLI.
+    /// at a renewal. Returns whether the store has responded.
     ///
     /// # Errors
     /// The loss.
-    #[doc(hidden)]
     pub async fn confirm(&self) -> Result<bool, LeaseOver> {
         match self.renew().await {
             Err(RenewError::Over(over)) if !over.state.has_run_out() => Err(over),

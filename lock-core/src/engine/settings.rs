@@ -287,8 +287,7 @@ impl Settings {
         self
     }
 
-    /// Makes a waiter ask again if less than this is left of a new grant. For the CLI, which needs time to stop its command.
-    #[doc(hidden)]
+    /// Makes a waiter ask again if less than this is left of a new grant. For a holder that needs time to stop its work.
     #[must_use]
     pub fn needing(mut self, time: Duration) -> Self {
         self.needs_ms = u32::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u32::MAX);
@@ -299,8 +298,7 @@ impl Settings {
         Duration::from_millis(self.needs_ms.into())
     }
 
-    /// Exempts denials from the outage limit. For the CLI, which also sets a limit only to report an outage.
-    #[doc(hidden)]
+    /// Exempts denials from the outage limit. For a caller that sets a limit only to report an outage.
     #[must_use]
     pub fn outlasting_denials(mut self) -> Self {
         self.outlasts_denials = true;
@@ -309,7 +307,6 @@ impl Settings {
 
     /// Makes a wait fail at once in a [recovery delay](crate::BackendError::recovers_in), for a caller that explains the delay and
     /// then waits itself.
-    #[doc(hidden)]
     #[must_use]
     pub fn reporting_recovery(mut self) -> Self {
         self.reports_recovery = true;

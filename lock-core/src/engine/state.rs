@@ -71,8 +71,7 @@ impl LeaseState {
     }
 
     /// Whether the lease ended by the holder's own clock, so that it was valid until then. After any other loss, the store
-    /// may have dropped the grant earlier. Public for the CLI.
-    #[doc(hidden)]
+    /// may have dropped the grant earlier.
     pub fn has_run_out(&self) -> bool {
         self.is_loss()
             && matches!(

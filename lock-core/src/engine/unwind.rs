@@ -31,8 +31,7 @@ pub(crate) async fn release_and_resume(leases: Vec<Lease>, panic: Panic) -> ! {
 }
 
 impl Lease {
-    /// Releases this lease after a panic of its work, and resumes the panic. Public for `leasehold::blocking`.
-    #[doc(hidden)]
+    /// Releases this lease after a panic of its work, and resumes the panic.
     pub async fn release_and_resume(self, panic: Panic) -> ! {
         release_and_resume(vec![self], panic).await
     }

@@ -171,8 +171,7 @@ impl Lease {
         }
     }
 
-    /// Calls `work`, so that its panic or its nested acquire is noticed. Public for `leasehold::blocking`.
-    #[doc(hidden)]
+    /// Calls `work`, so that its panic or its nested acquire is noticed. For a caller that runs the work itself.
     pub fn in_scope<T>(&self, work: impl FnOnce() -> T) -> T {
         scope::call(slice::from_ref(self), work)
     }

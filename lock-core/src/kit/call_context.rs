@@ -12,7 +12,6 @@ use crate::BootTime;
 use crate::kit::request_timeout::RequestTimeout;
 
 /// What a request waits for a connection for.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Priority {
     /// It waits for as long as the store answers.

@@ -38,14 +38,12 @@ impl BackendContext {
     }
 
     /// The context for a client that only reads. Backends skip the checks that write, so it must not acquire.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_reading(self) -> Self {
         BackendContext { may_create: false, ..self }
     }
 
-    /// Whether the watchdog was started before a fork, so that its threads are not in this process. Public for the facade.
-    #[doc(hidden)]
+    /// Whether the watchdog was started before a fork, so that its threads are not in this process.
     pub fn is_inherited(&self) -> bool {
         self.origin.is_inherited()
     }
@@ -99,7 +97,6 @@ impl BackendContext {
     }
 
     /// Until when the current call may wait for a connection. `None` if no timeout of a client encloses it.
-    #[doc(hidden)]
     pub fn queue_deadline(&self) -> Option<BootTime> {
         queue_deadline()
     }
@@ -113,7 +110,6 @@ impl BackendContext {
     }
 
     /// A context whose backends [report](BackendContext::report_timeouts) to `reported`.
-    #[doc(hidden)]
     #[must_use]
     pub fn reporting_to(self, reported: Option<Arc<StoreTimeouts>>) -> Self {
         BackendContext { reported, ..self }
@@ -121,7 +117,6 @@ impl BackendContext {
 
     /// The output of `call`, whose [restarts](BackendContext::restart_timeouts) also go to `relay`. A spawned task can so
     /// pass them on to its caller.
-    #[doc(hidden)]
     #[allow(clippy::future_not_send)] // Send whenever its arguments are
     pub fn relay_restarts<F: Future>(
         &self,

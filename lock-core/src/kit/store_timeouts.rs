@@ -31,7 +31,6 @@ impl StoreTimeouts {
     }
 
     /// How long the check for an unfinished migration took, if it read the store.
-    #[doc(hidden)]
     pub fn first_read(&self) -> Option<Duration> {
         self.first_read.get().copied()
     }

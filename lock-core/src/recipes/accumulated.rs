@@ -10,8 +10,7 @@ use crate::kit::kinds::{RecordKind, Removal};
 
 impl LeaseClient {
     /// Lower bounds for the numbers of lease records, of leasehold's own fenced records, and of users' fenced names. Counting
-    /// stops at `enough`, after `within`, or at an error. Public for the CLI.
-    #[doc(hidden)]
+    /// stops at `enough`, after `within`, or at an error.
     pub async fn count_records(&self, enough: u64, within: Duration) -> [u64; 3] {
         let facets = self.backend().facets();
         let (mut names, mut own, mut users) = (0, 0, 0);

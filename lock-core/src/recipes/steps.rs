@@ -449,7 +449,7 @@ impl StepLog {
     }
 }
 
-/// Whether the user, and not leasehold, wrote the fenced value with this key. Public for the Python package.
+/// Whether the user, and not leasehold, wrote the fenced value with this key.
 pub fn is_users_key(key: &str) -> bool {
     key != HEAD && !key.starts_with(STEP) && !key.starts_with(OWN_KEYS)
 }

@@ -61,7 +61,6 @@ impl HolderInfo {
     pub(crate) const LIMIT_KEY: &str = "leasehold.limit";
 
     /// The metadata key that marks a detached lease. Its value is the lease's duration in milliseconds.
-    #[doc(hidden)]
     pub const DETACHED_KEY: &str = "leasehold.detached";
 
     /// The metadata key that says why a name is held.

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use futures_util::future::poll_immediate;
+use leasehold_core::backend::RecordKind;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, RecordKind,
-    Schedule, Token, Watchdog,
+    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, Schedule,
+    Token, Watchdog,
 };
 
 use crate::period_keys::{Stepped, large, released_runs, values};

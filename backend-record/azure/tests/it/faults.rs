@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use leasehold_azure::{AzureConfig, Credentials, Secret};
-use leasehold_core::backend::Setback;
-use leasehold_core::{Absence, Attempt, Effect, ErrorKind, LeaseBackend, Page};
+use leasehold_core::backend::{Absence, Setback};
+use leasehold_core::{Attempt, Effect, ErrorKind, LeaseBackend, Page};
 use leasehold_record::RecordBackend;
 
 use crate::checks::{WATCHDOG, assert_refused, findings, hold, request};

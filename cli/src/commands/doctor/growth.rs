@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::{Finding, LeaseClient};
+use leasehold::LeaseClient;
+use leasehold::backend::Finding;
 
 use crate::output::known;
 

@@ -2,7 +2,7 @@
 //!
 //! 1. Choose the store and connect, as every command does. What keeps it from that is a finding by the kind of the
 //!    error, and the last one.
-//! 2. The store looks at its own settings ([`leasehold::Examine`]).
+//! 2. The store looks at its own settings ([`leasehold::backend::Examine`]).
 //! 3. A name of the doctor's own is acquired, renewed and released a few times, and the round trips are compared with
 //!    what a ttl leaves time for ([`trips`]). Then its records are counted ([`growth`]).
 //! 4. Several clients ask for one name together, and only one may get it ([`race`]).
@@ -23,7 +23,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use leasehold::{ConnectError, ErrorKind, Finding, LeaseClient, Page, Severity, Watchdog};
+use leasehold::backend::{Finding, Page, Severity};
+use leasehold::{ConnectError, ErrorKind, LeaseClient, Watchdog};
 use leasehold_backend_common::promises;
 use serde_json::{Value, json};
 
@@ -205,7 +206,7 @@ impl Examination {
             Err(e) => self.findings.push(failed(&e)),
         }
         if let Some(examine) = facets.examine {
-            match examine.verify_rules(leasehold::Thoroughness::Quick).await {
+            match examine.verify_rules(leasehold::backend::Thoroughness::Quick).await {
                 Ok(tried) => {
                     self.findings.extend(tried.broken.iter().map(|rule| known::BROKEN_RULE.found(rule)))
                 }

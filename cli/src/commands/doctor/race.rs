@@ -5,7 +5,8 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
-use leasehold::{Finding, Lease, LeaseClient};
+use leasehold::backend::Finding;
+use leasehold::{Lease, LeaseClient};
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 

@@ -6,9 +6,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use leasehold::{
-    BackendError, Finding, LeaseClient, LeaseName, Plan, RenewError, Settings, TryAcquire, Watchdog,
-};
+use leasehold::backend::Finding;
+use leasehold::{BackendError, LeaseClient, LeaseName, Plan, RenewError, Settings, TryAcquire, Watchdog};
 use serde_json::{Value, json};
 
 use super::survival::outage_survived;

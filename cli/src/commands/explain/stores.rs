@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::{Declared, Durability, Expiry, Order, Profile, StoreFacts, TokenSource, TtlChange, WaitMode};
+use leasehold::backend::{Declared, Expiry, Order, TokenSource, TtlChange, WaitMode};
+use leasehold::{Durability, Profile, StoreFacts};
 
 use crate::context::registry::registry;
 

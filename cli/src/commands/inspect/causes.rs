@@ -266,7 +266,8 @@ fn silence(holder: &Holder) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
-    use leasehold::{HolderInfo, HolderView, Inspection, OwnerId, Token};
+    use leasehold::backend::OwnerId;
+    use leasehold::{HolderInfo, HolderView, Inspection, Token};
 
     use super::*;
 

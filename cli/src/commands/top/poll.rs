@@ -3,7 +3,8 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use leasehold::{BackendContext, BackendError, BootTime, Expiry, LeaseClient, LeaseName};
+use leasehold::backend::Expiry;
+use leasehold::{BackendContext, BackendError, BootTime, LeaseClient, LeaseName};
 use tokio::sync::watch;
 
 use super::known::Known;

@@ -208,7 +208,8 @@ fn waiting_for(rows: &[Row]) -> Option<u64> {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use leasehold::{HolderInfo, HolderView, Inspection, OwnerId};
+    use leasehold::backend::OwnerId;
+    use leasehold::{HolderInfo, HolderView, Inspection};
 
     use super::*;
 

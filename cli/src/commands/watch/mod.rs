@@ -164,7 +164,7 @@ fn line(change: &Change<'_>, at: &str, output: StreamOutput) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold::OwnerId;
+    use leasehold::backend::OwnerId;
 
     fn taken(names: &[(&str, Option<&HolderView>)]) -> Taken {
         let one = |(name, holder): &(&str, Option<&HolderView>)| {

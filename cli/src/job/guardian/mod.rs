@@ -34,7 +34,8 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use leasehold::{Backoff, BootTime, Clock, SystemClock};
+use leasehold::BootTime;
+use leasehold::backend::{Backoff, Clock, SystemClock};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::fd::{BorrowedFd, OwnedFd};
 use rustix::io::Errno;

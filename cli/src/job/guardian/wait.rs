@@ -1,6 +1,7 @@
 //! The guardian's wait for the background work of a command that has ended.
 
-use leasehold::{BootTime, Clock, SystemClock};
+use leasehold::BootTime;
+use leasehold::backend::{Clock, SystemClock};
 use rustix::process::{Pid, Signal, WaitStatus};
 
 use super::awaited::{Awaited, Wait};

@@ -6,7 +6,8 @@ use std::collections::HashSet;
 use std::process::Child;
 use std::time::Duration;
 
-use leasehold::{BootTime, Clock, SystemClock};
+use leasehold::BootTime;
+use leasehold::backend::{Clock, SystemClock};
 use rustix::process::{WaitOptions, getpid, set_child_subreaper, wait};
 
 use super::kin::{Claim, Id};

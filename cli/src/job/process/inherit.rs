@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use leasehold::{Clock, SystemClock};
+use leasehold::backend::{Clock, SystemClock};
 use rustix::process::{Pid, Signal};
 
 use super::kin::{Claim, Id, Whose};

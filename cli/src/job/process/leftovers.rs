@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use leasehold::{Clock, SystemClock};
+use leasehold::backend::{Clock, SystemClock};
 use rustix::process::Signal;
 
 use super::kin::Id;

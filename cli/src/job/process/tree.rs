@@ -21,7 +21,8 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use leasehold::{Backoff, BootTime, Clock, SystemClock};
+use leasehold::BootTime;
+use leasehold::backend::{Backoff, Clock, SystemClock};
 use rustix::io::Errno;
 use rustix::process::{
     Pid, PidfdFlags, Signal, WaitId, WaitIdOptions, WaitOptions, WaitStatus, kill_process,

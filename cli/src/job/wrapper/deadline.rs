@@ -10,7 +10,8 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use leasehold::{BootTime, Clock, SystemClock, Token};
+use leasehold::backend::{Clock, SystemClock};
+use leasehold::{BootTime, Token};
 use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::context::job_env::token_of_job;

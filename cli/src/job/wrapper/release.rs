@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use leasehold::{
-    Clock, Effect, Expiry, Lease, LeaseClient, LeaseName, LeaseState, LostCause, Released, SystemClock,
-    Token, WriteKind,
-};
+use leasehold::backend::{Clock, Expiry, SystemClock};
+use leasehold::{Effect, Lease, LeaseClient, LeaseName, LeaseState, LostCause, Released, Token, WriteKind};
 use serde_json::json;
 
 use super::Wrapper;

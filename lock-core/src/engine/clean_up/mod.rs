@@ -83,7 +83,6 @@ impl CleanUp {
 
 impl LeaseClient {
     /// This client takes no further step of the clean-up. For tests that account for every request.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_clean_up(self) -> Self {
         self.0.clean_up.is_stopped.store(true, Ordering::Relaxed);
@@ -98,8 +97,7 @@ impl LeaseClient {
         self
     }
 
-    /// Ends the clean-up, sometimes with a last step if `limit` has room for one. Public for the CLI and Python.
-    #[doc(hidden)]
+    /// Ends the clean-up, sometimes with a last step if `limit` has room for one.
     pub async fn finish_clean_up(&self, limit: Duration) {
         let own = &self.0.clean_up;
         let Some(step) = own.step().filter(|_| !self.is_inherited()) else { return };

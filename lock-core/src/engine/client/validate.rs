@@ -52,8 +52,7 @@ impl LeaseClient {
     }
 
     /// As [`LeaseClient::handshake`], for leases of `ttl`. An `earlier` read that was fast enough serves as the measurement, and
-    /// nothing is sent. Public for the CLI.
-    #[doc(hidden)]
+    /// nothing is sent.
     pub async fn handshake_for(
         &self,
         ttl: Duration,

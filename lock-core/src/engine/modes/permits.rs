@@ -44,8 +44,7 @@ fn outdated() -> Attempt {
 
 impl LeaseClient {
     /// The most permits that one waiter of the semaphore `name` needs; zero if nobody waits. A store that does not grant
-    /// permits shows only the first waiter. Public for the conformance suite, and because 0.1.3 has it.
-    #[doc(hidden)]
+    /// permits shows only the first waiter.
     pub async fn permits_needed_first(&self, name: &LeaseName) -> Result<u32, BackendError> {
         let Some(queue) = Semaphore::named(name).map(|semaphore| semaphore.queue()) else { return Ok(0) };
         if !self.backend().facets().grants_permits {

@@ -74,8 +74,7 @@ impl LeaseClient {
         self.pending_writes()
     }
 
-    /// Completes when a pending record is being retried, with its last error. Public for the CLI.
-    #[doc(hidden)]
+    /// Completes when a pending record is being retried, with its last error.
     pub async fn failing_record(&self) -> BackendError {
         let error_of =
             |entry: &Entry| entry.error.as_ref().filter(|_| entry.kind == WriteKind::Record).cloned();
@@ -89,8 +88,7 @@ impl LeaseClient {
     }
 
     /// The wait of [`LeaseClient::shutdown`], with the store left open.
-    #[doc(hidden)]
-    pub async fn await_cleanups(&self, limit: Duration) {
+    pub(crate) async fn await_cleanups(&self, limit: Duration) {
         if self.is_inherited() {
             return;
         }

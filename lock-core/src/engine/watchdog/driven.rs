@@ -21,7 +21,6 @@ pub struct Driven {
 impl Watchdog {
     /// A watchdog that runs only when it is driven. Its backend calls are tasks of `runtime`, in which
     /// [`Driven::poll_io`] has to be called.
-    #[doc(hidden)]
     pub fn driven(clock: StdArc<dyn Clock>, runtime: tokio::runtime::Handle) -> (Self, Driven) {
         let (shared, inbox) = WatchdogShared::new(clock, StdArc::new(NoAlarm));
         let serve = Box::pin(io::serve(StdArc::downgrade(&shared), inbox));

@@ -160,7 +160,7 @@ pub(super) fn start(
     Ok(handle)
 }
 
-/// Builds a runtime with all drivers. Public for the CLI.
+/// Builds a runtime with all drivers.
 ///
 /// # Errors
 /// The process is out of file descriptors.

@@ -38,8 +38,7 @@ pub(in crate::recipes) struct Collection {
     keeps_limits: AtomicBool,
 }
 
-/// What a garbage collection has done. Public for the CLI.
-#[doc(hidden)]
+/// What a garbage collection has done.
 #[derive(Debug, Default)]
 pub struct GarbageReport {
     /// The number of removed records.
@@ -88,8 +87,7 @@ impl LeaseClient {
         Ok(self.collect_permitted().await?.removed)
     }
 
-    /// As [`LeaseClient::collect_garbage`], with the reasons why records have stayed. Public for the CLI.
-    #[doc(hidden)]
+    /// As [`LeaseClient::collect_garbage`], with the reasons why records have stayed.
     pub async fn collect_permitted(&self) -> Result<GarbageReport, BackendError> {
         let message = "this store has no admin operations, so it cannot collect garbage";
         let admin = self.backend().facets().admin.ok_or_else(|| self.unsupported(OP, message))?;

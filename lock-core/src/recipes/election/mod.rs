@@ -158,8 +158,7 @@ impl Election {
         }
     }
 
-    /// Resigns, and logs how the term ended. Public for `leasehold::blocking`.
-    #[doc(hidden)]
+    /// Resigns, and logs how the term ended.
     pub async fn end_term(&self, lease: Lease) -> Result<(), LeaseOver> {
         let (name, token) = (lease.name().clone(), lease.token());
         let ended = lease.complete().await;

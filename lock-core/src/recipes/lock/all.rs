@@ -176,13 +176,11 @@ impl Leases {
     }
 
     /// As [`Lease::in_scope`].
-    #[doc(hidden)]
     pub fn in_scope<T>(&self, work: impl FnOnce() -> T) -> T {
         scope::call(&self.0, work)
     }
 
     /// As [`Lease::release_and_resume`].
-    #[doc(hidden)]
     pub async fn release_and_resume(self, panic: unwind::Panic) -> ! {
         unwind::release_and_resume(self.0, panic).await
     }

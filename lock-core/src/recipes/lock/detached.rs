@@ -16,8 +16,7 @@ use crate::{
     LeaseName, LeaseOver, LeaseState, LostCause, Settings, Token, Wait,
 };
 
-/// A grant whose token has not reached its user yet. Dropping it releases the grant. Public for the CLI and Python.
-#[doc(hidden)]
+/// A grant whose token has not reached its user yet. Dropping it releases the grant.
 #[derive(Debug)]
 #[must_use = "the grant is released unless it is detached"]
 pub struct Detachable(Lease);
@@ -68,7 +67,6 @@ impl Lock {
     }
 
     /// The first half of [`Lock::acquire_detached`], for a caller that may fail to deliver the token.
-    #[doc(hidden)]
     pub async fn acquire_detachable(
         &self,
         duration: Duration,
@@ -177,8 +175,7 @@ impl LeaseClient {
         Ok(())
     }
 
-    /// Refuses a store that cannot keep a detached lease. Some would grant it, and free it when the client closes. Public for the CLI.
-    #[doc(hidden)]
+    /// Refuses a store that cannot keep a detached lease. Some would grant it, and free it when the client closes.
     pub fn refuse_detached(&self) -> Result<(), BackendError> {
         if self.profile().keeps_detached_leases() {
             return self.admin_for("acquire").map(drop);

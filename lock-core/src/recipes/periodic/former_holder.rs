@@ -23,7 +23,7 @@ const OUTAGE_MIN: Duration = Duration::from_secs(1);
 /// The grace takes at most this fraction of a `max_hold` or a `progress_every`.
 const LIMIT_DIVISOR: u32 = 10;
 
-/// What one waiter knows about the holder before it. Public for the CLI.
+/// What one waiter knows about the holder before it.
 #[derive(Debug)]
 pub struct FormerHolder {
     client: LeaseClient,

@@ -200,7 +200,7 @@ impl Place<'_> {
 
     fn after(&self, highest: Option<Token>) -> Result<Token, BackendError> {
         let round = highest.map_or(0, |token| token.get() >> DRAWN_BITS) + 1;
-        Token::new(round << DRAWN_BITS | u64::from(crate::unique_u64() as u32)).map_err(|e| {
+        Token::new(round << DRAWN_BITS | u64::from(crate::types::owner::unique_u64() as u32)).map_err(|e| {
             // why: nothing was sent.
             BackendError::refusal(ErrorKind::TokenRegression, self.backend, "migrate", e.to_string())
         })

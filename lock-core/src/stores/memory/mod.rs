@@ -86,7 +86,6 @@ impl MemoryBackend {
 
     /// Creates an empty store with a custom profile, which rejects whatever that profile does not declare.
     /// For tests.
-    #[doc(hidden)]
     pub fn declaring(profile: Profile, context: BackendContext) -> Self {
         MemoryBackend {
             store: Arc::default(),
@@ -111,7 +110,6 @@ impl MemoryBackend {
 
     /// Deletes the record of a name without notifying the holder or raising the floor, to simulate a restore
     /// or tampering. For tests.
-    #[doc(hidden)]
     pub fn lose_record(&self, name: &LeaseName) {
         self.contents().records.remove(name);
     }

@@ -10,7 +10,8 @@ use std::error::Error;
 use std::time::Duration;
 
 use hyper_rustls::HttpsConnectorBuilder;
-use leasehold::{Watchdog, async_trait};
+use leasehold::Watchdog;
+use leasehold::backend::async_trait;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::MeterProvider;
 use opentelemetry::trace::TracerProvider;
