@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use leasehold::{
-    AcquireError, BackendError, ConnectError, Error, ErrorKind, HolderInfo, HolderView, LeaseOver,
-    LeaseState, LostCause, UrlError,
+    AcquireError, BackendError, ConnectError, Error, ErrorKind, HolderView, LeaseOver, LeaseState, LostCause,
+    UrlError,
 };
 use pyo3::prelude::*;
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use leasehold::{HoldMode, Holder, HolderInfo, HolderView, Holders, Inspection};
+use leasehold::{HoldMode, Holder, HolderView, Holders, Inspection};
 use serde_json::{Value, json};
 
 use crate::output::duration::{is_endless, show};

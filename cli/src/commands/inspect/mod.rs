@@ -17,7 +17,6 @@ use crate::context::timing::scan_store;
 use crate::context::values::name;
 use crate::output::exit::{Ending, Failure};
 use crate::output::format::Output;
-use crate::output::report::write_line;
 use crate::output::show::{Columns, card, inspection_json, name_line, resolved_json, table, to_json_text};
 use crate::output::stdout::print;
 use crate::output::text::plain_lines;
