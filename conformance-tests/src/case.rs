@@ -99,7 +99,7 @@ impl Need {
     pub const SYSTEM_CLOCK: Need = Need::Other(OtherNeed(Kind::SystemClock));
     /// A namespace that the case may ruin: [`Harness::isolated`].
     pub const ISOLATED: Need = Need::Other(OtherNeed(Kind::Isolated));
-    /// [`leasehold_core::migrate::Movable`].
+    /// [`leasehold_core::backend::Movable`].
     pub const MOVABLE: Need = Need::Other(OtherNeed(Kind::Movable));
     /// [`leasehold_core::backend::Member`].
     pub const MEMBER: Need = Need::Other(OtherNeed(Kind::Member));
@@ -135,7 +135,7 @@ impl Need {
     pub const UNKNOWN_ERROR: Need = Need::Other(OtherNeed(Kind::UnknownError));
     /// A harness of this repository, or one that [declares backoff](crate::OverTcp::reconnects_with_backoff).
     pub(crate) const BACKOFF: Need = Need::Other(OtherNeed(Kind::Backoff));
-    /// The store has shared locks, native or emulated.
+    /// The store has shared locks.
     pub(crate) const READERS: Need = Need::Other(OtherNeed(Kind::Readers));
 
     // Of the endurance group.

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use leasehold_backend_common::descriptor::Descriptor;
 use leasehold_core::backend::StoreTimeouts;
-use leasehold_core::migrate::{safeguard_after, with_min_epoch};
+use leasehold_core::backend::guard::{safeguard_after, with_min_epoch};
 use leasehold_core::{BackendContext, BackendError, Effect, ErrorKind, LeaseBackend, LeaseClient, Watchdog};
 
 use crate::catalog::{Catalog, Registered};
@@ -97,14 +97,12 @@ impl Registry {
 
     /// A registry that creates nothing, for clients that only read. A store that does not exist reads as empty, and is
     /// passed to `on_absent`.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_reading(self, on_absent: fn(&StoreUrl)) -> Self {
         Registry { on_absent: Some(on_absent), ..self }
     }
 
     /// A registry whose stores [report their timeouts](BackendContext::report_timeouts) to `reported`.
-    #[doc(hidden)]
     #[must_use]
     pub fn reporting_to(self, reported: Arc<StoreTimeouts>) -> Self {
         Registry { reported: Some(reported), ..self }
@@ -116,7 +114,7 @@ impl Registry {
     }
 
     /// Connects to the store at `url`, for use with `watchdog`. The target of an unfinished migration
-    /// [refuses to acquire](leasehold_core::migrate::safeguard).
+    /// [refuses to acquire](leasehold_core::backend::guard::safeguard).
     ///
     /// Timeouts and failed name look-ups are retried for [`LeaseClient::OPERATION_TIMEOUT`]. A
     /// [refused connection](BackendError::is_refused_connection) fails at once.

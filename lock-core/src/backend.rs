@@ -9,21 +9,22 @@
 //! * **Readers and permits** are optional. [`Mode::admit`] decides their order, [`ReaderList`] has the rules for readers,
 //!   and [`Semaphore`] the names of permits.
 //! * **A store that wraps others** keeps its own metadata in [notes](crate::HolderInfo::with_note), lists the writes that outlast
-//!   their caller in [`PendingWrites`], and cleans up its parts with [`remove_free_names`].
+//!   their caller in [`PendingWrites`], and cleans up its parts with [`remove_free_names`] and [`forget_all_ended`].
+//!   [`guard`] has the checks that keep a client out of an unfinished migration.
 
 pub use async_trait::async_trait;
 
 pub use crate::contract::admission::Permits;
 pub use crate::contract::audit::{AUDIT_RECORDS_MAX, AuditLog};
-#[doc(hidden)]
-pub use crate::contract::backend::ConditionalPut;
 pub use crate::contract::backend::{
-    FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue, ForceRelease,
-    LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,
+    ConditionalPut, FENCED_KEY_BYTES_MAX, FENCED_VALUE_BYTES_MAX, Facets, Fenced, FencedStore, FencedValue,
+    ForceRelease, LeaseAdmin, LeaseBackend, Page, Waiter, refuse_fenced,
 };
 pub use crate::contract::convert::Convert;
 pub use crate::contract::examine::{Diagnosis, Examine, Finding, Severity, Thoroughness, Verification};
-pub use crate::contract::incarnation::{Forgetful, Incarnation, LatestIncarnation, Promotion, Replication};
+pub use crate::contract::incarnation::{
+    Forgetful, Incarnation, LatestIncarnation, Promotion, RecoveryDelay, Replication,
+};
 pub use crate::contract::last_grants::{LastGrant, LastGrants};
 pub use crate::contract::member::{Member, Restart};
 pub use crate::contract::movable::{Movable, NameStream};
@@ -40,21 +41,23 @@ pub use crate::contract::waiters::ListWaiters;
 pub use crate::kit::absence::Absence;
 pub use crate::kit::backoff::Backoff;
 pub use crate::kit::blocking::Blocking;
-#[doc(hidden)]
 pub use crate::kit::call_context::Priority;
 pub use crate::kit::context::BackendContext;
 pub use crate::kit::fence::{FencedWrite, high_water_mark};
+pub use crate::kit::kinds::{RecordKind, Removal};
 pub use crate::kit::reader_list::ReaderList;
+pub use crate::kit::reader_records::forget_all_ended;
 pub use crate::kit::record::{NoRecord, Record, Write};
-#[doc(hidden)]
+pub use crate::kit::recovery::with_recovery_delay;
 pub use crate::kit::retry::{Retry, Setback};
 pub use crate::kit::semaphore::Semaphore;
-#[doc(hidden)]
 pub use crate::kit::store_timeouts::StoreTimeouts;
 pub use crate::kit::timers::Sleep;
 pub use crate::kit::wait_queue::{QueueEntries, QueueEntry, WaitQueue, queue_ticket};
 pub use crate::kit::waiter::PollWaiter;
 pub use crate::kit::wakeups::{Wakeup, Wakeups};
+pub use crate::stores::guard;
+pub use crate::stores::guard::seal::{moves_seal, paged_names};
 pub use crate::stores::sweep::remove_free_names;
 pub use crate::types::clock::{Alarm, Clock, ManualClock, SystemClock};
 pub use crate::types::owner::{OwnerId, unique_u64};
