@@ -1,4 +1,4 @@
-//! The downgrade of a writer's grant to a reader's, or to a joint one.
+//! The downgrade of a writer's grant to a reader's.
 
 use leasehold_core::{
     AcquireRequest, BackendError, Claim, Convert, ErrorKind, Grant, LeaseBackend as _, OwnerId, RenewAnswer,
@@ -23,20 +23,19 @@ impl Convert for PostgresBackend {
         }
         self.profile().refuse(to)?;
         store.overdue.forget(name, from.owner);
-        let reader = (to.mode == leasehold_core::Mode::Shared).then_some(to.owner);
-        let owner = reader.map_or(to.owner, |_| OwnerId::random());
+        let owner = OwnerId::random();
         let query = || {
             let query = store.statements.convert.query().bind(name.as_str().to_owned());
             let query = query.bind(from.owner.as_bytes().to_vec()).bind(owner.as_bytes().to_vec());
             let query = query.bind(micros(to.store_ttl)).bind(to.holder_info.to_json());
-            query.bind(store.channel.clone()).bind(reader.map(|reader| reader.as_bytes().to_vec()))
+            query.bind(store.channel.clone()).bind(to.owner.as_bytes().to_vec())
         };
         let call = store.lease_call(OP, to.store_ttl);
         let rows = store.run(call, Does::Write, Purpose::Calls, query).await;
         let Some(row) = rows.map_err(|e| e.with_name(name))?.pop() else {
             // A corrupt row is an error, as it is for an acquire.
             let row = store.look_all(OP, std::slice::from_ref(name)).await?.pop().and_then(|look| look.row);
-            let Some(row) = row.filter(|row| reader.is_some_and(|reader| row.has_reader(reader))) else {
+            let Some(row) = row.filter(|row| row.has_reader(to.owner)) else {
                 return Ok(None);
             };
             // A repeated call.

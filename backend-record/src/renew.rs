@@ -128,9 +128,7 @@ impl Client {
     }
 
     fn note_renewed(&self, key: &str, renewal: &Renewal) {
-        if !renewal.is_joint {
-            self.watch.hold(key, renewal.claim.owner, renewal.store_ttl);
-        }
+        self.watch.hold(key, renewal.claim.owner, renewal.store_ttl);
     }
 }
 

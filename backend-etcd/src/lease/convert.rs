@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use etcd_client::{Compare, CompareOp, PutOptions, TxnOp};
-use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Effect, Grant, Mode, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Effect, Grant, async_trait};
 
 use crate::backend::EtcdBackend;
 use crate::core::{Store, TRIES_MAX};
@@ -50,14 +50,9 @@ impl Store {
         let mut seen = self.read(&to.name, call).await?;
         for _ in 0..TRIES_MAX {
             let Some(found) = seen else { return Ok(None) };
-            if found.record.owner == Some(to.owner) {
-                // An earlier call, or an earlier copy of this one's write.
-                let renewed = self.renew_joint(&to.claim(), call).await;
-                return renewed.map(Some).map_err(BackendError::with_unknown_effect);
-            }
             let anchor = self.link.now();
-            if to.mode == Mode::Shared && found.record.is_group() {
-                // The same, for a reader.
+            if found.record.is_group() {
+                // An earlier call, or an earlier copy of this one's write.
                 let token = self.readers(&to.name, call).prolong(&[to.owner], ttl_s).await;
                 let token = token.map_err(BackendError::with_unknown_effect)?.remove(&to.owner);
                 return Ok(token.map(|token| Adopted::Kept {
@@ -77,15 +72,10 @@ impl Store {
             let mut compares = found.is_same(&key);
             compares.push(Compare::create_revision(self.keys.gone(&to.owner), CompareOp::Equal, 0));
             let KeyRecord { epoch, base, acquired_ms, .. } = found.record;
-            let (record, mut writes) = if to.mode == Mode::Shared {
-                let stem = self.keys.readers(&to.name);
-                let reader =
-                    ReaderRecord::new(to, 0, acquired_ms).put_alone(&stem, &numbered(&stem, 0), lease);
-                (KeyRecord::of_group(&to.owner, Meta { epoch, base }, ttl_s, acquired_ms), reader)
-            } else {
-                let info = to.holder_info.clone();
-                (KeyRecord { owner: Some(to.owner), ttl_s, info, ..found.record }, Vec::new())
-            };
+            let stem = self.keys.readers(&to.name);
+            let mut writes =
+                ReaderRecord::new(to, 0, acquired_ms).put_alone(&stem, &numbered(&stem, 0), lease);
+            let record = KeyRecord::of_group(&to.owner, Meta { epoch, base }, ttl_s, acquired_ms);
             writes.push(TxnOp::put(
                 key.as_str(),
                 record.to_text(),

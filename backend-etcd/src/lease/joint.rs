@@ -1,9 +1,8 @@
 //! Joint grants, which outlive their client, as detached leases do.
 //!
-//! Such a key is never on an etcd lease that is kept alive and never in the table, so no client's sweeper or janitor deletes it. Each
-//! renewal reads the key, creates a new etcd lease, and moves the key there unless it was written meanwhile. Each lease is
-//! therefore younger than the one before it, and no renewal shortens the grant. No keep-alive is involved, so a change of
-//! the leader needs no handling.
+//! Such a key is never on an etcd lease that is kept alive and never in the table, so no client's sweeper or janitor deletes it. A
+//! repeated acquire reads the key, creates a new etcd lease, and moves the key there unless it was written meanwhile. No
+//! keep-alive is involved, so a change of the leader needs no handling.
 
 use std::time::Duration;
 

@@ -209,15 +209,12 @@ impl Store {
         if is_ending == Some(true) {
             return Ok(RenewAnswer::Lost(LostCause::ExpiredInStore));
         }
-        let adopted = match renewal.is_joint {
-            true => self.renew_joint(claim, call).await,
-            false => match self.adopt(claim, ttl_s, call).await {
-                // No exclusive grant of this process, so perhaps a reader, whatever the claim's mode says.
-                Ok(Adopted::Lost(cause)) if is_ending.is_none() => {
-                    Box::pin(self.readers(&claim.name, call).renew(claim, ttl_s, cause)).await
-                }
-                adopted => adopted,
-            },
+        let adopted = match self.adopt(claim, ttl_s, call).await {
+            // No exclusive grant of this process, so perhaps a reader, whatever the claim's mode says.
+            Ok(Adopted::Lost(cause)) if is_ending.is_none() => {
+                Box::pin(self.readers(&claim.name, call).renew(claim, ttl_s, cause)).await
+            }
+            adopted => adopted,
         };
         match adopted {
             Ok(Adopted::Kept { anchor, ttl, .. }) => Ok(RenewAnswer::Renewed { anchor, ttl, revoke: None }),

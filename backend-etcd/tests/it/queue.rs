@@ -77,7 +77,7 @@ async fn check_brief_holders(fixture: &Fixture) {
     release(backend, &held).await;
 
     let (held, mut reader) = (lingering_grant(backend, rival).await, request("n", TTL));
-    reader.is_joint = true;
+    reader.mode = leasehold_core::Mode::Shared;
     let converted = backend.convert(&held.claim(), &reader).await.expect("convert").expect("held");
     assert_eq!(waiting().await, Some(0), "after a downgrade");
     release(backend, &converted).await;

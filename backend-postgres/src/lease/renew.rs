@@ -125,8 +125,7 @@ impl Store {
         let renewals: Vec<&Renewal> = batch.renewals.iter().collect();
         let pick = |chosen: &[usize]| chosen.iter().map(|&i| renewals[i]).collect::<Vec<_>>();
         // A wrong hint looks like a locked row, with the right kind for the next statement.
-        let hint =
-            |it: &Renewal| it.claim.mode == leasehold_core::Mode::Shared && !it.is_joint && self.has_modes();
+        let hint = |it: &Renewal| it.claim.mode == leasehold_core::Mode::Shared && self.has_modes();
         let mut answers: Vec<_> = renewals.iter().map(|it| Renewed::Locked { is_reader: hint(it) }).collect();
         let (readers, others): (Vec<_>, Vec<_>) = (0..renewals.len()).partition(|&i| hint(renewals[i]));
         for (statement, chosen) in

@@ -1,8 +1,8 @@
--- Passes an unexpired grant to another owner, with its token, and notifies as `release.sql` does. The expiry is checked
+-- Passes an unexpired grant to a reader, with its token, and notifies as `release.sql` does. The expiry is checked
 -- after the row is locked, because the lock may have been waited for. The reference to `k` has the new one computed then too.
 --
--- $1 name  $2 old owner  $3 new owner  $4 store ttl, µs  $5 holder info  $6 channel
--- $7 a reader's owner, or NULL. The new owner is then its group's.
+-- $1 name  $2 old owner  $3 the readers' common owner  $4 store ttl, µs  $5 holder info  $6 channel
+-- $7 the reader's owner
 -- Returns a row if the new owner holds the name.
 WITH locked AS MATERIALIZED (
     SELECT l.expires_at
@@ -12,8 +12,7 @@ WITH locked AS MATERIALIZED (
 )
 UPDATE leasehold.leases AS l
    SET (owner, info, expires_at) = (
-       SELECT $3, CASE WHEN $7 IS NULL THEN $5
-                       ELSE {group_info}jsonb_build_object(encode($7, 'hex'), jsonb_build_array(n.us + $4, n.us, $5)))::text END,
+       SELECT $3, {group_info}jsonb_build_object(encode($7, 'hex'), jsonb_build_array(n.us + $4, n.us, $5::text)))::text,
               timestamptz 'epoch' + (n.us + $4) * interval '1 microsecond'
          FROM (SELECT {now_us} AS us WHERE k.expires_at IS NOT NULL) AS n)
   FROM locked AS k

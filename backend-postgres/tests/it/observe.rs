@@ -77,6 +77,12 @@ async fn a_watcher_without_a_listener_polls_and_writes_nothing() {
     signalled(&mut *watcher).await;
 }
 
+fn reader() -> leasehold_core::AcquireRequest {
+    let mut asked = request("n", TTL);
+    asked.mode = leasehold_core::Mode::Shared;
+    asked
+}
+
 #[tokio::test]
 async fn a_conversion_notifies_and_keeps_the_queue() {
     let fixture = Fixture::patient(Mode::Rows).await;
@@ -84,9 +90,9 @@ async fn a_conversion_notifies_and_keeps_the_queue() {
     let writer = grant(&backend, "n", TTL).await;
     let mut watcher = backend.watch(&[name("n")]).await.expect("watching");
     watcher.inspect().await.expect("answered");
-    let mut waiter = backend.waiter(&request("n", TTL)).await.expect("queued");
+    let mut waiter = backend.waiter(&reader()).await.expect("queued");
     let seen = refusal(&backend, "n", TTL).await;
-    backend.convert(&writer.claim(), &request("n", TTL)).await.expect("answered").expect("converted");
+    backend.convert(&writer.claim(), &reader()).await.expect("answered").expect("converted");
     signalled(&mut *watcher).await;
     timeout(SOON, waiter.wait(&seen)).await.expect("notified");
     let seen = backend.inspect_many(&[name("n")]).await.expect("answered");
@@ -96,7 +102,7 @@ async fn a_conversion_notifies_and_keeps_the_queue() {
 #[tokio::test]
 async fn an_expired_corrupt_or_advisory_grant_is_not_converted() {
     let fixture = Fixture::patient(Mode::Rows).await;
-    let (from, to) = (grant(&fixture.backend, "n", TTL).await.claim(), request("n", TTL));
+    let (from, to) = (grant(&fixture.backend, "n", TTL).await.claim(), reader());
     fixture.server.sql("UPDATE leasehold.leases SET expires_at = now()");
     assert!(fixture.backend.convert(&from, &to).await.expect("answered").is_none());
     fixture.server.sql("UPDATE leasehold.leases SET expires_at = now() + '1h', format = 2");

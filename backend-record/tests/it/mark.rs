@@ -1,6 +1,6 @@
 //! The mark with which a writer stops further readers, on a store without a queue.
 
-use leasehold_core::{Attempt, Contention, Mode, Waiter};
+use leasehold_core::{Attempt, Claim, Contention, Mode, Waiter};
 
 use super::*;
 
@@ -35,15 +35,15 @@ impl Marked {
         Marked { world, client, reader, writer, waiter }
     }
 
-    async fn refusal(&self) -> Option<Contention> {
+    async fn refusal(&mut self) -> Option<Contention> {
         match self.world.client().await.acquire(&reader_of(&self.world)).await.expect("an answer") {
             Attempt::Granted(_) => None,
             Attempt::Held(seen) => Some(seen),
         }
     }
 
-    async fn release(&self, grant: &Grant) {
-        let request = ReleaseRequest::new(grant.claim(), self.world.clock.now());
+    async fn release(&mut self, claim: Claim) {
+        let request = ReleaseRequest::new(claim, self.world.clock.now());
         self.client.release(&request).await.expect("an answer");
     }
 }
@@ -60,12 +60,12 @@ fn is_marked(world: &World) -> bool {
 
 #[tokio::test]
 async fn it_refuses_readers_until_the_writer_has_had_the_name() {
-    let marked = Marked::new().await;
+    let mut marked = Marked::new().await;
     assert!(marked.refusal().await.is_some_and(|seen| seen.is_behind_writer));
-    marked.release(&marked.reader).await;
+    marked.release(marked.reader.claim()).await;
     assert!(marked.refusal().await.is_some_and(|seen| seen.is_reserved_for_waiter));
     let written = granted(marked.client.acquire(&marked.writer).await).expect("free");
-    marked.release(&written).await;
+    marked.release(written.claim()).await;
     assert!(marked.refusal().await.is_none());
 }
 
@@ -74,7 +74,7 @@ async fn a_writer_that_leaves_removes_it() {
     for is_free in [false, true] {
         let mut marked = Marked::new().await;
         if is_free {
-            marked.release(&marked.reader).await;
+            marked.release(marked.reader.claim()).await;
         }
         marked.waiter.leave().await;
         assert!(marked.refusal().await.is_none());
@@ -83,7 +83,7 @@ async fn a_writer_that_leaves_removes_it() {
 
 #[tokio::test]
 async fn a_dead_writers_mark_expires_and_has_not_prolonged_the_reader() {
-    let marked = Marked::new().await;
+    let mut marked = Marked::new().await;
     marked.world.clock.advance(TTL + Duration::from_millis(10));
     let seen = marked.world.client().await.inspect(&name()).await.expect("an answer");
     assert!(seen.holders.is_empty(), "{seen:?}");

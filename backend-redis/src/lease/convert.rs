@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Grant, Mode, async_trait};
+use leasehold_core::{AcquireRequest, BackendError, Claim, Convert, Grant, async_trait};
 use redis::Value;
 
 use crate::backend::{RedisBackend, at};
@@ -32,12 +32,8 @@ impl Store {
         to: &AcquireRequest,
     ) -> Result<Option<Grant>, BackendError> {
         let keys = self.keys.of(&to.name);
-        let is_reader = to.mode == Mode::Shared;
-        let mut run = Request::new(&scripts::CONVERT, 2 + usize::from(is_reader), 8, 512);
-        run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor));
-        if is_reader {
-            run.arg(keys.key(What::Readers));
-        }
+        let mut run = Request::new(&scripts::CONVERT, 3, 8, 512);
+        run.arg(keys.key(What::Lease)).arg(keys.key(What::Floor)).arg(keys.key(What::Readers));
         run.arg(record::held_by(&from.owner))
             .arg(record::held(&to.owner, 0, &to.holder_info))
             .arg(millis(to.store_ttl))

@@ -59,7 +59,7 @@ async fn a_refused_watch_leaves_the_connection_of_renewals_open() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_conversion_notifies_and_keeps_the_mark_the_token_and_the_time() {
+async fn a_conversion_notifies_and_keeps_the_mark_and_the_token() {
     let fixture = Fixture::new().await;
     let backend = &fixture.backend;
     let writer = grant(backend, "n", TTL).await;
@@ -69,10 +69,10 @@ async fn a_conversion_notifies_and_keeps_the_mark_the_token_and_the_time() {
     watcher.inspect().await.expect("inspected");
     let before = fixture.value(&key("n", 'l')).expect("a record");
     let mut to = request("n", TTL);
-    to.is_joint = true;
+    to.mode = leasehold_core::Mode::Shared;
     let reader = backend.convert(&writer.claim(), &to).await.expect("converted").expect("held");
     let after = fixture.value(&key("n", 'l')).expect("a record");
-    assert_eq!((reader.token, &after[34..35], &after[35..68]), (writer.token, "+", &before[35..68]));
+    assert_eq!((reader.token, &after[34..35], &after[35..55]), (writer.token, "+", &before[35..55]));
     timeout(SOON, watcher.changed()).await.expect("signalled by the conversion");
     release(backend, &reader).await;
     timeout(SOON, watcher.changed()).await.expect("signalled by the release");

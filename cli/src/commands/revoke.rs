@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use leasehold::{
-    BackendContext, HoldMode, Holder, Holders, LeaseClient, LeaseName, PendingRevoke, Released, RevokeError,
+    BackendContext, HoldMode, Holder, LeaseClient, LeaseName, PendingRevoke, Released, RevokeError,
     RevokeStanding, Token,
 };
 
@@ -66,10 +66,6 @@ async fn revoke(
     let (name, suggest) = (&args.name, &Suggest::new(store));
     let seen = client.holders(name).await?;
     let mut holders = seen.holders.clone();
-    if let (Some(own), true) = (seen.lease(name), holders.is_empty()) {
-        // A group whose readers have died still blocks the name.
-        holders = Holders::from(own.clone()).holders;
-    }
     holders.retain(|holder| args.token.is_none_or(|token| holder.has_token(token)));
     holders.retain(|holder| args.holder.as_ref().is_none_or(|one| *one == holder.view.fingerprint));
     let by_holder = args.holder.as_ref().map(|fingerprint| format!("by {fingerprint}"));

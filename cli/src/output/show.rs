@@ -293,7 +293,7 @@ pub(crate) fn card(inspection: &Inspection) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use leasehold::Token;
+    use leasehold::{HolderInfo, Token};
 
     #[test]
     fn a_detached_lease_is_shown_with_the_end_that_its_store_counts() {

@@ -3,9 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use leasehold_conformance::{Fault, FaultInjector, Gate, Gated, Harness};
-use leasehold_core::{
-    BackendContext, BackendError, Declared, LeaseBackend, LeaseName, MemoryBackend, async_trait,
-};
+use leasehold_core::{BackendContext, BackendError, LeaseBackend, LeaseName, MemoryBackend, async_trait};
 
 use crate::faults::{Breakable, Faults};
 

@@ -30,10 +30,6 @@ fn assert_passes(factory: Factory, name: &str) {
     assert_eq!(rows(factory, &[case(name)]).0[0].outcome, Outcome::Passed);
 }
 
-fn delayed(ms: u64) -> Step {
-    Step::Delay(Duration::from_millis(ms))
-}
-
 #[test]
 fn slow_grants_and_renewals_are_still_batched() {
     // One connection that serves 40 calls per second.

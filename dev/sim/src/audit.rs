@@ -79,8 +79,8 @@ impl LeaseBackend for Audited {
     async fn renew(&self, renewals: &[Renewal]) -> Vec<Result<RenewAnswer, BackendError>> {
         let before: Vec<_> = renewals.iter().map(|renewal| self.records.lease(&renewal.claim.name)).collect();
         let answers = self.inner.renew(renewals).await;
-        for ((Renewal { claim, is_joint, .. }, before), answer) in renewals.iter().zip(before).zip(&answers) {
-            if matches!(answer, Ok(RenewAnswer::Lost(_))) && !is_joint {
+        for ((Renewal { claim, .. }, before), answer) in renewals.iter().zip(before).zip(&answers) {
+            if matches!(answer, Ok(RenewAnswer::Lost(_))) {
                 self.check(&claim.name, before.as_ref(), "a lease is lost", |record| {
                     self.is_held(record, claim)
                 });

@@ -128,6 +128,11 @@ fn a_waiter_for_permits_keeps_its_place_while_locks_yield() {
 }
 
 #[test]
+fn a_waiter_for_permits_keeps_its_place_behind_a_lock_that_it_has_not_met() {
+    pass_rivals(&[217_262, 228_474, 253_869, 263_204, 266_827, 294_898]);
+}
+
+#[test]
 fn no_caller_passes_a_waiting_lock_by_changing_the_limit() {
     pass_rivals(&[243_092, 258_801, 289_178, 300_028]);
 }

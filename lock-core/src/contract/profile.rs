@@ -122,9 +122,8 @@ pub struct Profile {
     pub durability: Durability,
     /// Whether [`Mode::Shared`] is supported. [`Lock::shared`](crate::Lock::shared) needs this.
     pub shared: Declared,
-    /// Whether several clients can renew and release a grant that was acquired with [`AcquireRequest::is_joint`], given its
-    /// owner ID. The grant must not depend on any of their connections, and a renewal with the same TTL must never shorten
-    /// it. [Detached leases](crate::Lock::acquire_detached) need this.
+    /// Whether a grant that was acquired with [`AcquireRequest::is_joint`] depends on no connection or session, and any client
+    /// can end it. [Detached leases](crate::Lock::acquire_detached) need this.
     pub joint_renewal: Declared,
     /// Whether [`Admission::Queue`] is supported.
     pub queue: Declared,

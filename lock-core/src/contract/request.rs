@@ -77,7 +77,7 @@ pub struct AcquireRequest {
     /// the clock is behind it by at most [`AcquireRequest::TOKEN_TIME_AHEAD_US`]. This lets the nodes of a
     /// quorum issue the same token. A store may ignore it.
     pub token_time_us: u64,
-    /// Several clients will renew this grant, or it must outlive this client. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
+    /// The grant must outlive this client, which does not renew it. See [`Profile::joint_renewal`](crate::Profile::joint_renewal).
     pub is_joint: bool,
     /// With [`Mode::Permits`], the [stored limit](crate::Semaphore::limit) that the request follows from. If the store has
     /// another value or none, it grants nothing and answers that the request [is outdated](Contention::is_outdated).
@@ -341,8 +341,6 @@ pub struct Renewal {
     /// If this is above the record's token, a store with value tokens writes it to the record and the floor
     /// in the same step.
     pub token_floor: Option<Token>,
-    /// The grant was acquired with [`AcquireRequest::is_joint`], perhaps by another client.
-    pub is_joint: bool,
     /// The boot clock just before the call.
     pub sent_at: BootTime,
 }
@@ -350,7 +348,7 @@ pub struct Renewal {
 impl Renewal {
     /// A renewal of `claim`.
     pub fn new(claim: Claim, store_ttl: Duration, sent_at: BootTime) -> Self {
-        Renewal { claim, store_ttl, token_floor: None, is_joint: false, sent_at }
+        Renewal { claim, store_ttl, token_floor: None, sent_at }
     }
 }
 

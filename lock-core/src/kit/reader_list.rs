@@ -172,7 +172,7 @@ impl ReaderList {
         (Released::Released, self.write_or_end(record, keep_for, now), ended)
     }
 
-    /// As [`Record::convert`], to a reader or to a joint grant.
+    /// Decides a [conversion](crate::Convert::convert) to a reader.
     pub fn convert(
         &mut self,
         found: Option<Record>,
@@ -180,9 +180,6 @@ impl ReaderList {
         to: &AcquireRequest,
         now: BootTime,
     ) -> (Option<Grant>, Write) {
-        if to.mode != Mode::Shared {
-            return Record::convert(found, from, to, now);
-        }
         let group = match found.filter(|record| record.is_live(now)) {
             Some(record) if record.owner == Some(from.owner) => self.start(record),
             Some(record) if self.position(to.owner).is_some() => record,

@@ -14,8 +14,8 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::{
-    AcquireRequest, Attempt, BootTime, Claim, Contention, Grant, HolderInfo, HolderView, Inspection,
-    LeaseName, LostCause, OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenError,
+    AcquireRequest, Attempt, BootTime, Contention, Grant, HolderInfo, HolderView, Inspection, LeaseName,
+    LostCause, OwnerId, ReleaseRequest, Released, RenewAnswer, Renewal, Token, TokenError,
 };
 
 /// A stored lease record: the holder, token and expiry of a name.
@@ -149,21 +149,6 @@ impl Record {
             }
             _ => (Released::AlreadyReleased, Write::Nothing),
         }
-    }
-
-    /// Decides a [conversion](crate::Convert::convert) to a joint grant.
-    pub fn convert(
-        found: Option<Record>,
-        from: &Claim,
-        to: &AcquireRequest,
-        now: BootTime,
-    ) -> (Option<Grant>, Write) {
-        let is_own = |record: &Record| [Some(from.owner), Some(to.owner)].contains(&record.owner);
-        let Some(record) = found.filter(|record| record.is_live(now) && is_own(record)) else {
-            return (None, Write::Nothing);
-        };
-        let (owner, expires, info) = (Some(to.owner), now + to.store_ttl, to.holder_info.clone());
-        (Some(Grant::of(to, record.token)), Write::Put(Record { owner, expires, info, ..record }))
     }
 
     /// Ends this grant without comparing the owner. The name stays unavailable for `keep_for`, with no

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use leasehold_core::testing::TestStore;
-use leasehold_core::{
-    AcquireRequest, Error, HolderInfo, LeaseClient, OwnerId, Released, RevokeRequest, RevokeStanding,
-    Settings, Watchdog,
-};
+use leasehold_core::{Error, HolderInfo, Released, RevokeRequest, RevokeStanding, Settings};
 
 use crate::support::{both_ways, manual, name};
 

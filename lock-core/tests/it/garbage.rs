@@ -9,8 +9,8 @@ use futures_util::future::poll_immediate;
 use leasehold_core::backend::RecordKind;
 use leasehold_core::testing::TestStore;
 use leasehold_core::{
-    AcquireRequest, Attempt, Declared, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, Schedule,
-    Token, Watchdog,
+    AcquireRequest, Attempt, Error, ErrorKind, Fenced, LeaseClient, LeaseName, OwnerId, Schedule, Token,
+    Watchdog,
 };
 
 use crate::period_keys::{Stepped, large, released_runs, values};

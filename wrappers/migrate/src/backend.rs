@@ -507,7 +507,7 @@ impl LeaseBackend for MigratingBackend {
         // First: from here on no renewal carries it into another phase.
         self.desk.update(&request.claim, |held| held.is_releasing = true);
         if let Some(joining) = self.desk.held(&request.claim).and_then(|held| held.joining) {
-            // Or it would take a slot after this release.
+            // Or it would lock the target after this release.
             joining.await;
         }
         let (phase, sides) = self.sides(&request.claim).await?;

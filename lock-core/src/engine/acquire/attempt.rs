@@ -60,8 +60,11 @@ pub(crate) struct Pursuit<'a> {
     pub(super) round_trip: Duration,
     /// No exit waits for the removal of a gate or a guard.
     pub(super) is_internal: bool,
-    /// Whether it has a place in the store's queue, which a grant uses up.
-    pub(super) is_queued: bool,
+    /// It has waited long for permits, and a grant beside the name's lock would cost it its place in the store's queue. A
+    /// short wait is not worth the round trip that prevents that.
+    pub(super) guards_place: bool,
+    /// The store has reported its turn.
+    pub(super) is_called: bool,
     rival: Option<Rival>,
     owner: OwnerId,
     /// When an attempt last failed with an unknown outcome, unless the store has answered one since.
@@ -93,7 +96,8 @@ impl<'a> Pursuit<'a> {
             retries_until: BootTime::ZERO,
             round_trip: Duration::ZERO,
             is_internal: false,
-            is_queued: false,
+            guards_place: false,
+            is_called: false,
             rival: None,
             owner,
             failed_at: None,
@@ -138,8 +142,10 @@ impl<'a> Pursuit<'a> {
         let is_reader = self.route.is_some_and(|route| route.role() == Role::Reader);
         // A reader at its deadline has no place to lose, and only the store can tell whether a writer is in its way.
         let looks_first = || !self.unclear && !(is_reader && client.now() >= self.waits_until);
+        let is_at_stake = self.guards_place && self.is_called;
         // The looks are boxed, so that they do not enlarge the future of every acquire.
-        if let Some(rivalry) = rivalry.as_mut().filter(|rivalry| rivalry.has_met && looks_first())
+        if let Some(rivalry) =
+            rivalry.as_mut().filter(|rivalry| (rivalry.has_met || is_at_stake) && looks_first())
             && let Some(seen) = Box::pin(self.look_first(rivalry)).await?
         {
             return self.refused(seen).await;
@@ -193,7 +199,7 @@ impl<'a> Pursuit<'a> {
 
     /// The refusal that an attempt would end with, if the other kind is in the way.
     async fn look_first(&self, rivalry: &mut Rivalry) -> Result<Option<Contention>, BackendError> {
-        let expected = self.request(BootTime::ZERO, None).limit_record;
+        let expected = self.request(BootTime::ZERO, None).limit_record.filter(|_| rivalry.has_met);
         // Locks yield to a waiter for permits only while a limit is stored, and the clean-up may have removed it.
         let is_outdated = rivalry.has_other_limit(self.client, expected);
         let (is_outdated, seen) = try_join(is_outdated, rivalry.look(self.client, None)).await?;
@@ -231,7 +237,7 @@ impl<'a> Pursuit<'a> {
     async fn yield_to(&mut self, rivalry: &mut Rivalry) -> Result<Option<Contention>, BackendError> {
         let client = self.client;
         let patience = (self.settings.ttl / 8).min(self.waits_until.since(client.now()));
-        let seen = match rivalry.look_patiently(client, patience * u32::from(self.is_queued)).await {
+        let seen = match rivalry.look_patiently(client, patience * u32::from(self.guards_place)).await {
             Ok(Some(seen)) => seen,
             Ok(None) => return Ok(None),
             Err(error) => {

@@ -447,8 +447,12 @@ impl<'a> Waiting<'a> {
                     }
                 }
                 Action::Attempt => {
-                    (pursuit.is_internal, pursuit.is_queued) =
-                        (role == Role::Internal, queued.waiter.is_some());
+                    pursuit.is_internal = role == Role::Internal;
+                    pursuit.guards_place = role == Role::Permit
+                        && queued.waiter.is_some()
+                        && route.is_some_and(|route| !route.is_emulated)
+                        && self.state.waited(now) >= FIRST_WAIT;
+                    pursuit.is_called = is_called;
                     let spared = spared(client, route, &place);
                     match self.attempt(&mut pursuit, spared, prefetch, rivalry.as_deref_mut()).await {
                         Ok(TryAcquire::Granted(granted)) => {
