@@ -234,6 +234,7 @@ impl fmt::Debug for Record {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Claim;
 
     const SECOND: Duration = Duration::from_secs(1);
 

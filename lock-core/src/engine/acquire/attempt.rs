@@ -63,8 +63,6 @@ pub(crate) struct Pursuit<'a> {
     /// It has waited long for permits, and a grant beside the name's lock would cost it its place in the store's queue. A
     /// short wait is not worth the round trip that prevents that.
     pub(super) guards_place: bool,
-    /// The store has reported its turn.
-    pub(super) is_called: bool,
     rival: Option<Rival>,
     owner: OwnerId,
     /// When an attempt last failed with an unknown outcome, unless the store has answered one since.
@@ -97,7 +95,6 @@ impl<'a> Pursuit<'a> {
             round_trip: Duration::ZERO,
             is_internal: false,
             guards_place: false,
-            is_called: false,
             rival: None,
             owner,
             failed_at: None,
@@ -142,10 +139,9 @@ impl<'a> Pursuit<'a> {
         let is_reader = self.route.is_some_and(|route| route.role() == Role::Reader);
         // A reader at its deadline has no place to lose, and only the store can tell whether a writer is in its way.
         let looks_first = || !self.unclear && !(is_reader && client.now() >= self.waits_until);
-        let is_at_stake = self.guards_place && self.is_called;
         // The looks are boxed, so that they do not enlarge the future of every acquire.
         if let Some(rivalry) =
-            rivalry.as_mut().filter(|rivalry| (rivalry.has_met || is_at_stake) && looks_first())
+            rivalry.as_mut().filter(|rivalry| (rivalry.has_met || self.guards_place) && looks_first())
             && let Some(seen) = Box::pin(self.look_first(rivalry)).await?
         {
             return self.refused(seen).await;

@@ -452,7 +452,6 @@ impl<'a> Waiting<'a> {
                         && queued.waiter.is_some()
                         && route.is_some_and(|route| !route.is_emulated)
                         && self.state.waited(now) >= FIRST_WAIT;
-                    pursuit.is_called = is_called;
                     let spared = spared(client, route, &place);
                     match self.attempt(&mut pursuit, spared, prefetch, rivalry.as_deref_mut()).await {
                         Ok(TryAcquire::Granted(granted)) => {
