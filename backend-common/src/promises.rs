@@ -43,8 +43,6 @@ pub enum Topic {
     Semaphores,
     /// Whether a name can be kept after its release.
     MinimumHold,
-    /// The store's own shared mode.
-    SharedMode,
     /// The store's own queue.
     QueueMode,
     /// Listing and forced releases.
@@ -76,7 +74,6 @@ pub fn of_profile(profile: &Profile, admin: bool, fenced: bool) -> Vec<Promise> 
         (Topic::SharedLocks, Some(format!("shared locks: {}", offered(is_shared)))),
         (Topic::Semaphores, Some(format!("semaphores: {}", offered(fenced)))),
         (Topic::MinimumHold, Some(format!("minimum hold: {}", offered(profile.keep_for == Declared::Yes)))),
-        (Topic::SharedMode, only_if(profile.shared == Declared::Yes, "native shared mode: yes")),
         (Topic::QueueMode, only_if(profile.queue == Declared::Yes, "native queue mode: yes")),
         (Topic::Admin, only_if(admin, "admin operations")),
         (Topic::FencedValues, only_if(fenced, "fenced values")),

@@ -36,6 +36,8 @@ impl Call<'_> {
             let mut inspection = lease.readers.inspect(lease.record.as_ref(), name, lease.now, floor);
             inspection.waiting =
                 queue.map(|queue| queue.data.entries.iter().filter(|it| it.is_waiter()).count() as u64);
+            // Without a queue, a mark shows that at least one writer waits.
+            inspection.waiting = inspection.waiting.or(lease.slot.data.mark.map(|_| 1));
             Ok(inspection)
         });
         Ok(inspections.collect())

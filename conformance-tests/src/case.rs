@@ -222,9 +222,7 @@ impl Need {
             Need::PERMITS => {
                 declared(backend.facets().grants_permits, "the store does not grant permits itself")
             }
-            Need::NATIVE_READERS => {
-                declared(profile.shared == Declared::Yes, "the store has no native shared mode")
-            }
+            Need::NATIVE_READERS => declared(profile.shared == Declared::Yes, "the store has no shared mode"),
             Need::KEPT_READERS => {
                 Need::NATIVE_READERS.met(harness, backend)?;
                 declared(profile.reader_keep_for == Declared::Yes, "reader_keep_for is not declared")

@@ -68,10 +68,11 @@ fn cases_of(topic: Topic, profile: &Profile) -> &'static [&'static str] {
             &["wait/waiters_are_served_past_a_cancelled_one", "wait/a_try_does_not_pass_a_waiter"]
         }
         Topic::Batches => &["renew/full_batch_is_answered", "bounds/watchdog_keeps_to_the_batch_size"],
-        Topic::SharedLocks => &["shared/readers_and_writers_exclude_each_other"],
+        Topic::SharedLocks => {
+            &["shared/readers_and_writers_exclude_each_other", "config/shared_mode_is_kept_or_refused"]
+        }
         Topic::Semaphores => &["semaphore/limit_is_never_exceeded"],
         Topic::MinimumHold => &["config/keep_for_is_kept_or_refused"],
-        Topic::SharedMode => &["config/shared_mode_is_kept_or_refused"],
         Topic::QueueMode => &["config/queue_is_kept_or_refused"],
         Topic::Admin => &["admin/forced_release_compares_the_token", "name/names_round_trip_through_a_list"],
         Topic::FencedValues => {

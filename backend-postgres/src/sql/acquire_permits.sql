@@ -12,7 +12,7 @@
 -- Returns one row: the permits and their tokens, or NULL and what was seen, with the permit that expires first.
 WITH ahead AS MATERIALIZED (
     -- A waiter for the name's lock needs all permits.
-    SELECT CASE WHEN strpos(l.info, '"leasehold.lock":') > 0 THEN GREATEST($9, 1)::int
+    SELECT CASE WHEN l.info ~ '"leasehold[.]lock":' THEN GREATEST($9, 1)::int
                 ELSE coalesce(substring(l.info FROM '"leasehold[.]permits":"(\d{1,9})"')::int, 1) END AS count,
            (extract(epoch FROM LEAST(l.expires_at, now() + interval '1 hour')) * 1000)::bigint AS end_ms
       FROM leasehold.leases AS l

@@ -64,6 +64,7 @@ async fn it_refuses_readers_until_the_writer_has_had_the_name() {
     assert!(marked.refusal().await.is_some_and(|seen| seen.is_behind_writer));
     marked.release(marked.reader.claim()).await;
     assert!(marked.refusal().await.is_some_and(|seen| seen.is_reserved_for_waiter));
+    assert_eq!(marked.client.inspect(&name()).await.expect("an answer").waiting, Some(1));
     let written = granted(marked.client.acquire(&marked.writer).await).expect("free");
     marked.release(written.claim()).await;
     assert!(marked.refusal().await.is_none());

@@ -62,6 +62,17 @@ async fn force(fleet: &Fleet, held: &Grant, keep_for: Duration) -> Duration {
 }
 
 #[tokio::test]
+async fn a_holder_that_is_forced_out_just_after_the_switch_learns_of_it_at_its_release() {
+    let fleet = Fleet::new();
+    fleet.start().await;
+    let held = fleet.read_for(TTL).await;
+    go(&fleet.stores.migration(), FINISH).await.expect("answered");
+    force(&fleet, &held, TTL).await;
+    let released = fleet.client.release(&ReleaseRequest::new(held.claim(), fleet.stores.context.now())).await;
+    assert!(matches!(released, Ok(Released::AlreadyReleased | Released::NotHeld { .. })), "{released:?}");
+}
+
+#[tokio::test]
 async fn a_reader_that_is_forced_out_beside_another_keeps_writers_out() {
     for stage in [None, Some(Stage::Both), Some(Stage::Draining), Some(Stage::Target)] {
         let fleet = Fleet::new();

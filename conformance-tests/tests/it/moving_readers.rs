@@ -313,7 +313,7 @@ async fn a_join_of_the_target_outlasts_the_renewal_that_began_it() {
     target.open();
     until("the join continues", async || taken(&fleet.stores.target, "job").await.len() == 1).await;
     fleet.renew(&held).await;
-    assert_eq!((target.count(Op::Acquire), target.count(Op::Release)), (1, 0));
+    assert_eq!((target.count(Op::Acquire), target.count(Op::Release)), (2, 0), "the same reader asks again");
     fleet.step(FINISH, Stage::Draining, &held).await;
 }
 

@@ -33,6 +33,8 @@ pub(crate) struct Setup {
     /// Added to each pause of a waiter.
     pub(crate) poll_delay: Duration,
     pub(crate) is_virtual: bool,
+    /// Its waiting writers do not stop readers, so not every case for them passes.
+    pub(crate) shared: leasehold_core::Declared,
 }
 
 impl Setup {
@@ -43,6 +45,7 @@ impl Setup {
             key: LeaseName::clone,
             poll_delay: Duration::ZERO,
             is_virtual: false,
+            shared: leasehold_core::Declared::No,
         }
     }
 
@@ -52,7 +55,7 @@ impl Setup {
             let store = Store::new("polling", move |context: BackendContext| {
                 let mut profile =
                     MemoryBackend::PROFILE.with_wait(WaitMode::Poll).with_order(Order::Unordered);
-                profile.shared = leasehold_core::Declared::No;
+                profile.shared = setup.shared;
                 (profile.name, profile.has_unqueued_waiters) = ("polling", true);
                 let mut first = first.lock().expect("not poisoned");
                 let first = first.get_or_insert_with(|| {

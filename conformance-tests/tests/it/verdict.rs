@@ -150,7 +150,7 @@ fn a_timeout_in_place_of_an_expected_refusal_is_a_timing_failure() {
             false => Step::Pass,
         };
     // In real time, because the try pauses between its repeats.
-    let factory = Setup { is_virtual: false, ..Setup::with(before) }.factory();
+    let factory = Setup { shared: leasehold_core::Declared::Yes, ..Setup::with(before) }.factory();
     let why = run_case(case("shared/readers_and_writers_exclude_each_other"), &factory, Limits::default());
     let why = why.expect_err("a call timed out");
     assert!(why.starts_with("timing failure") && why.contains("no response"), "{why}");

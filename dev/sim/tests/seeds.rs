@@ -148,6 +148,11 @@ fn a_waiter_that_a_lock_has_delayed_reads_the_permits_again() {
 }
 
 #[test]
+fn a_waiter_whose_wait_was_cancelled_for_a_lock_is_woken_again() {
+    passes(Scenario::Waiting, 179_957_000_034_029..179_957_000_034_030);
+}
+
+#[test]
 fn waiting_locks_keep_no_limit_in_use() {
     for seed in [1_622, 2_251] {
         passes(Scenario::Waiting, seed..seed + 1);

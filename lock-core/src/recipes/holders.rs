@@ -124,6 +124,8 @@ impl Holders {
         for (seen, view) in leases.iter().flat_map(|seen| seen.holders.iter().map(move |view| (seen, view))) {
             let mode = match is_permit_of(seen, &name) {
                 true => HoldMode::Permit,
+                // `NAME` shows that reader too.
+                false if seen.name != name => continue,
                 false if view.is_shared => HoldMode::Shared,
                 false => HoldMode::Exclusive,
             };

@@ -63,17 +63,17 @@ async fn a_ttl_that_leaves_no_time_to_repeat_a_renewal_is_refused() {
 }
 
 #[tokio::test]
-async fn a_reader_gets_time_for_its_many_round_trips() {
+async fn an_emulated_permit_gets_time_for_its_many_round_trips() {
     let clock = ManualClock::new();
     let watchdog = Watchdog::with_clock(Arc::new(clock.clone())).expect("threads");
     let (store, same_clock) = (Moody::over(without_permits(&watchdog)), clock.clone());
     *store.inspect.lock().expect("hook") = Some(Box::new(move |()| clock.advance(MS(300))));
-    // Each call is within the operation timeout, but the two acquires of a reader are not.
+    // Each call is within the operation timeout, but the acquires of two permits are not.
     *store.acquire.lock().expect("hook") = Some(Box::new(move |_| same_clock.advance(MS(3_000))));
     let client = LeaseClient::with_backend(store, &watchdog);
     client.handshake().await.expect("an answer");
-    let reader = client.lock("n").shared().try_acquire().await.expect("granted");
-    assert!((MS(300)..MS(1_000)).contains(&reader.plan().round_trip), "{:?}", reader.plan());
+    let permits = client.lock("n").limit(2).permits(2).try_acquire().await.expect("granted");
+    assert!((MS(300)..MS(1_000)).contains(&permits.plan().round_trip), "{:?}", permits.plan());
 }
 
 #[tokio::test]

@@ -175,7 +175,7 @@ async fn a_first_waiter_takes_its_lost_gate_again() -> Result<(), Error> {
     let (client, rival) = (store.client(), store.rival()?);
     for (holder, waiter, gate) in [
         (client.lock("n").limit(2), rival.lock("n").limit(2).permits(2), "leasehold:permit-gate/n"),
-        (client.lock("n"), rival.lock("n").shared(), "leasehold:gate/n"),
+        (client.lock("n").limit(2), rival.lock("n").shared(), "leasehold:permit-gate/n"),
     ] {
         let held = holder.ttl(S * 600).acquire().await?;
         let waiter = queued(&store, waiter).await;

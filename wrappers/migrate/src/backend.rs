@@ -520,6 +520,13 @@ impl LeaseBackend for MigratingBackend {
             // The source may have been shut down. Its record blocks no client of the target, and expires.
             (Some(Err(_)), Some(Ok(target))) if self.has_left_source(phase).await => target,
             (Some(Err(e)), _) | (_, Some(Err(e))) => return Err(e.with_unknown_effect()),
+            // Since its last renewal, the fleet has switched and the grant in the target has ended.
+            (Some(Ok(Released::Released)), Some(Ok(target)))
+                if !matches!(target, Released::Released)
+                    && self.has_left_the_source().await.unwrap_or(false) =>
+            {
+                target
+            }
             (Some(Ok(source)), Some(Ok(target))) => released(phase, source, target),
             (Some(Ok(alone)), None) | (None, Some(Ok(alone))) => alone,
             (None, None) => Released::AlreadyReleased,

@@ -181,7 +181,7 @@ impl MigratingBackend {
     }
 
     /// Locks `side` for a reader. Among many readers that can take long, so it runs on the I/O thread. If it outlasts this
-    /// call, the next one only renews the result.
+    /// call, the next one asks again for the same owner.
     async fn carry_reader(&self, side: Side, ask: AcquireRequest) -> Option<Grant> {
         let claim = ask.claim();
         if let Some(earlier) = self.desk.held(&claim)?.joining {

@@ -127,7 +127,7 @@ impl LeaseBackend for Link {
             None => Arc::new(self.clone()),
         };
         let entry = self.entries.join(queue, request, &self.context).await;
-        Ok(Box::new(Queued { wakeup, entry, bell }))
+        Ok(Box::new(Queued { wakeup, entry, bell, is_blocking: false }))
     }
 
     fn facets(&self) -> Facets<'_> {
@@ -347,6 +347,7 @@ struct Queued {
     wakeup: Wakeup,
     entry: QueueEntry,
     bell: Option<Arc<Bell>>,
+    is_blocking: bool,
 }
 
 #[async_trait]
@@ -354,9 +355,15 @@ impl Waiter for Queued {
     async fn wait(&mut self, seen: &Contention) {
         let woken = self.wakeup.woken();
         match &self.bell {
-            Some(bell) => self.entry.wait(seen, bell.beside(woken)).await,
+            // The block has ended with a cancelled wait. The store notifies nobody until the next join, which this prompts.
+            Some(_) if self.is_blocking => self.entry.wait(seen, std::future::ready(())).await,
+            Some(bell) => {
+                self.is_blocking = true;
+                self.entry.wait(seen, bell.beside(woken)).await
+            }
             None => self.entry.wait(seen, woken).await,
         };
+        self.is_blocking = false;
     }
 
     fn is_blocked(&self) -> bool {

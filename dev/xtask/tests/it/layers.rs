@@ -76,7 +76,11 @@ fn no_backend_has_an_import_cycle() {
         let found = cycles(&graph_of(package.folder.to_str().expect("a path")));
         found.into_iter().map(move |cycle| format!("{}: {cycle}", package.name))
     };
-    let found: Vec<String> = backends().into_iter().flat_map(of).collect();
+    // A wrapper spreads the methods of one type over its files, and has no layers.
+    let stores = backends()
+        .into_iter()
+        .filter(|package| !package.folder.parent().is_some_and(|it| it.ends_with("wrappers")));
+    let found: Vec<String> = stores.flat_map(of).collect();
     assert!(found.is_empty(), "move the items that close these cycles:\n{}", found.join("\n"));
 }
 
