@@ -4,7 +4,6 @@
 //! record is pending until another write vouches for the token. That token follows from an existing record and a fresh floor, so
 //! that a `gc` of other names casts no doubt on it.
 
-use futures_util::future::{OptionFuture, join};
 use leasehold_core::{
     AcquireRequest, Attempt, BackendError, BootTime, ErrorKind, ReaderList, ReleaseRequest, TokenError,
 };
@@ -35,14 +34,17 @@ impl Call<'_> {
         // A burst of new readers takes nearly every write of the record, so each carries the renewals that others have posted.
         let mut mailboxes: Option<Mailboxes> = None;
         loop {
-            let reading = OptionFuture::from(mailboxes.as_mut().map(|it| Box::pin(it.read(self.clone()))));
-            let (State { lease: mut seen, queue }, fresh) =
-                match join(self.arrive(request), reading).await.0? {
-                    Ok(found) => found,
-                    Err(held) => return self.refusal(Attempt::Held(held), was_written),
-                };
+            // Before the record: a longer time from its read to the write would lose against every renewal.
+            if let Some(mailboxes) = &mut mailboxes {
+                Box::pin(mailboxes.read(self.clone())).await;
+            }
+            let (State { lease: mut seen, queue }, fresh) = match self.arrive(request).await? {
+                Ok(found) => found,
+                Err(held) => return self.refusal(Attempt::Held(held), was_written),
+            };
             if mailboxes.is_none() && Mailboxes::may_have_posts(&seen) {
-                Box::pin(mailboxes.insert(Mailboxes::of(self, name, 0)).read(self.clone())).await;
+                mailboxes = Some(Mailboxes::of(self, name, 0));
+                continue;
             }
             mailboxes.iter().for_each(|mailboxes| mailboxes.carry(&mut seen, &[]));
             let cached = *client.meta.lock();

@@ -280,8 +280,10 @@ fn a_crowd_of_distant_readers_keeps_its_leases() {
 }
 
 #[test]
-fn a_burst_of_new_readers_carries_the_renewals_of_earlier_ones() {
-    passes(Scenario::Crowd, 340..341);
+fn new_readers_and_renewals_do_not_crowd_each_other_out() {
+    for seed in [40, 340] {
+        passes(Scenario::Crowd, seed..seed + 1);
+    }
 }
 
 #[test]
