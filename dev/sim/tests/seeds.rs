@@ -312,6 +312,11 @@ fn a_client_that_has_missed_a_failover_starts_no_delay() {
 }
 
 #[test]
+fn a_lock_does_not_trust_a_look_for_permits_that_a_new_server_has_answered() {
+    passes(Scenario::Recovery, 191..192);
+}
+
+#[test]
 fn holders_overlap_without_the_recovery_delay() {
     let mut violations = (0..30).filter_map(|seed| simulate_recovery(seed, false).violation);
     assert!(violations.any(|violation| violation.starts_with("exclusion")));

@@ -229,13 +229,33 @@ impl<'a> Pursuit<'a> {
         Ok(TryAcquire::Held(seen))
     }
 
+    /// Fails if a server in its recovery delay has answered the look at `rivals`: it may have forgotten their holders.
+    async fn confirm_absence(&self, rivals: &[LeaseName]) -> Result<(), BackendError> {
+        let facets = self.client.backend().facets();
+        let Some(delay) = facets.serving.map_or(facets, LeaseBackend::facets).recovery else { return Ok(()) };
+        let request = self.request(self.client.now(), None);
+        // A look that has found no limit has read no lease, and its server counts too.
+        for rival in rivals.iter().cloned().map(Some).chain([None]) {
+            delay.confirm_refusal(&request, &Contention { rival, ..Contention::default() }).await?;
+        }
+        Ok(())
+    }
+
     /// Takes back the grant that was just made, if the other kind is in the way.
     async fn yield_to(&mut self, rivalry: &mut Rivalry) -> Result<Option<Contention>, BackendError> {
         let client = self.client;
         let patience = (self.settings.ttl / 8).min(self.waits_until.since(client.now()));
-        let seen = match rivalry.look_patiently(client, patience * u32::from(self.guards_place)).await {
+        let looked = match rivalry.look_patiently(client, patience * u32::from(self.guards_place)).await {
+            Ok(None) => self.confirm_absence(&rivalry.looked_at).await.map(|()| None),
+            looked => looked,
+        };
+        let seen = match looked {
             Ok(Some(seen)) => seen,
             Ok(None) => return Ok(None),
+            Err(error) if error.recovers_in().is_some() => {
+                self.take_back().await;
+                return Err(error.for_unsent_call().with_name(self.name));
+            }
             Err(error) => {
                 self.note_doubt(client.now());
                 return Err(error.with_unknown_effect().with_name(self.name));

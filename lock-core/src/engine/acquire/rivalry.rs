@@ -39,6 +39,8 @@ pub(super) struct Rivalry {
     pub(super) exists: bool,
     /// Whether a wait of its current subscription has ended.
     pub(super) has_had_turn: bool,
+    /// The leases of the other kind that the last look has read.
+    pub(super) looked_at: Vec<LeaseName>,
     /// The lease of the semaphore's queue.
     gate: Option<Box<Lease>>,
 }
@@ -48,7 +50,15 @@ impl Rivalry {
     pub(super) fn new(client: &LeaseClient, name: &LeaseName, role: Role) -> Option<Self> {
         let has_permits = role != Role::Internal && client.backend().facets().fenced.is_some();
         let semaphore = has_permits.then(|| Semaphore::named(name)).flatten()?;
-        Some(Rivalry { semaphore, role, has_met: false, exists: false, has_had_turn: false, gate: None })
+        Some(Rivalry {
+            semaphore,
+            role,
+            has_met: false,
+            exists: false,
+            has_had_turn: false,
+            looked_at: Vec::new(),
+            gate: None,
+        })
     }
 
     pub(super) fn rival(&self) -> Rival {
@@ -124,6 +134,7 @@ impl Rivalry {
             }
             read => read?,
         };
+        self.looked_at = leases.iter().map(|lease| lease.name.clone()).collect();
         let taken = leases.iter().filter(|lease| lease.is_taken());
         let is_same = |lease: &&Inspection| earlier.is_some_and(|seen| shows(seen, lease));
         let seen = match (taken.clone().find(is_same).or(taken.max_by_key(|lease| lease.free_in)), queue) {
